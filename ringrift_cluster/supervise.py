@@ -17,7 +17,7 @@ log = logging.getLogger("ringrift.supervise")
 
 BACKOFF = Backoff(0.2, 30.0)
 #: A run that lasts this long counts as healthy and resets the backoff.
-HEALTHY_S = 60.0
+HEALTHY_RUN_S = 60.0
 
 
 @dataclass
@@ -33,33 +33,33 @@ class TaskReport:
     last_error: str = ""
     #: Numbers of successful and failed iterations of the task's own loop.
     rounds: int = 0
-    bad_rounds: int = 0
+    failed_rounds: int = 0
     #: The task's current or planned action and its reason, if the task reports one.
     does: str = ""
 
-    def went_well(self, wall_s: float) -> None:
+    def record_success(self, wall_s: float) -> None:
         """Record a successful iteration."""
         self.running, self.last_error, self.last_run_s = True, "", wall_s
         self.rounds += 1
 
-    def went_badly(self, error: Exception) -> None:
+    def record_failure(self, error: Exception) -> None:
         """Record a failed iteration, after which the task continues."""
         self.last_error = f"{type(error).__name__}: {error}"
-        self.bad_rounds += 1
+        self.failed_rounds += 1
 
-    def lasts(self, bad_rounds: int) -> None:
-        """Clear the last error after a healthy run, if the number of failed iterations still equals `bad_rounds`."""
-        if self.bad_rounds == bad_rounds:
+    def mark_healthy(self, bad_rounds: int) -> None:
+        """Clear the last error after a healthy run, if the number of failed iterations still equals `failed_rounds`."""
+        if self.failed_rounds == bad_rounds:
             self.last_error = ""
 
-    def rests(self) -> None:
+    def mark_idle(self) -> None:
         """Mark the task as idle because another node is currently responsible for its work."""
         self.running, self.last_error = False, ""
 
     @property
     def success_rate(self) -> float:
         """The percentage of successful iterations, or 100 before the first iteration."""
-        total = self.rounds + self.bad_rounds
+        total = self.rounds + self.failed_rounds
         return 100.0 * self.rounds / total if total else 100.0
 
 
@@ -77,16 +77,16 @@ async def supervise(
         started_at = clock()
         report.running = True
         report.last_run_s = wall_s()
-        healthy_timer = asyncio.get_running_loop().call_later(HEALTHY_S, report.lasts, report.bad_rounds)
+        healthy_timer = asyncio.get_running_loop().call_later(HEALTHY_RUN_S, report.mark_healthy, report.failed_rounds)
         try:
             await run()
         except Exception as error:  # The task is restarted after any error.
             report.failures += 1
-            report.went_badly(error)
+            report.record_failure(error)
             log.exception("event=task_failed task=%s failures=%d", report.name, report.failures)
         finally:
             healthy_timer.cancel()
             report.running = False
-        if clock() - started_at > HEALTHY_S:
+        if clock() - started_at > HEALTHY_RUN_S:
             pauses = BACKOFF.pauses(rng)
         await asyncio.sleep(next(pauses))

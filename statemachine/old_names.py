@@ -41,7 +41,7 @@ MOVED = {
 }
 
 #: Maps each released module to the modules that now define its names. Other API modules map to `_TYPES` by name.
-PLACES: dict[str, tuple[str, ...]] = {
+CURRENT_MODULES: dict[str, tuple[str, ...]] = {
     "executors.outcome": ("executors.types",),
     "executors.storage": ("executors.types",),
     "executors.trial": ("executors.types",),
@@ -73,12 +73,12 @@ PLACES: dict[str, tuple[str, ...]] = {
 def places(module: str) -> tuple[str, ...] | None:
     """Return the modules that now define a released module's names, or None if no such module was released."""
     package, _, name = module.rpartition(".")
-    if module in PLACES or package not in ("ringrift_cluster.api", _BODIES):
-        return PLACES.get(module)
+    if module in CURRENT_MODULES or package not in ("ringrift_cluster.api", _BODIES):
+        return CURRENT_MODULES.get(module)
     return (f"{_TYPES}.{name}",) if find_spec(f"{_TYPES}.{name}") else None
 
 
-def names_of(module: str) -> Callable[[str], Any]:
+def module_getattr(module: str) -> Callable[[str], Any]:
     """Return the module-level `__getattr__` function for a released module."""
     return partial(_find, module)
 
@@ -109,7 +109,7 @@ class OldModules:
             # An import returns the entry of sys.modules, not the module that was created for it.
             sys.modules[module.__name__] = import_module(MOVED[module.__name__])
         else:
-            vars(module)["__getattr__"] = names_of(module.__name__)
+            vars(module)["__getattr__"] = module_getattr(module.__name__)
 
 
 # Register this finder last, so that it handles only modules that no other finder can locate.

@@ -30,11 +30,11 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import checkpoints, project_versions
-from statemachine.work.availability import holders_of, store_nodes_of, unserved
+from statemachine.work.availability import is_unavailable, object_store_proxies, reachable_holders
 from statemachine.work.window import inputs_of
 
 if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.names_of(__name__)
+    __getattr__ = old_names.module_getattr(__name__)
 
 #: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"
@@ -73,7 +73,7 @@ def assignments(state: State, peer: str) -> list[Assignment]:
         job = state.jobs[name]
         if job.claim:
             continue
-        work = speeds.settled(state.work[job.work], job)
+        work = speeds.with_job_params(state.work[job.work], job)
         template = state.template(work.spec.template)
         inputs = tuple(_resolve_all(state, inputs_of(state.artifacts, work)))
         latest_checkpoint = checkpoints.latest(state, work)
@@ -90,7 +90,7 @@ def assignments(state: State, peer: str) -> list[Assignment]:
 def resolve(state: State, name: str, digest: str) -> ResolvedInput:
     artifact = state.artifacts.get(digest)
     size = artifact.size_bytes if artifact else 0
-    return ResolvedInput(name, digest, size, holders_of(state, artifact), store_nodes_of(state, artifact))
+    return ResolvedInput(name, digest, size, reachable_holders(state, artifact), object_store_proxies(state, artifact))
 
 
 def _resolve_all(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInput]:
@@ -157,16 +157,16 @@ def events_after(state: State, seq: int, limit: int = 1_000) -> list[Event]:
     last = state.cluster.event_seq
     first = max(seq + 1, last - len(state.events) + 1)
     events = (state.events.get(str(n)) for n in range(first, min(last, first + limit - 1) + 1))
-    return [_with_own_kind(event) for event in events if event is not None]
+    return [_rename_election_event(event) for event in events if event is not None]
 
 
 def newest_events(state: State) -> Iterator[Event]:
     """Yield all retained events, newest first."""
     last = state.cluster.event_seq
-    return (_with_own_kind(state.events[str(n)]) for n in range(last, last - len(state.events), -1))
+    return (_rename_election_event(state.events[str(n)]) for n in range(last, last - len(state.events), -1))
 
 
-def _with_own_kind(event: Event) -> Event:
+def _rename_election_event(event: Event) -> Event:
     """Present an election as `LeaderElected`. It is stored as an operator action, which all releases can decode."""
     if event.kind != OPERATOR_ACTED or event.detail.get("act") != ELECTED:
         return event
@@ -192,10 +192,10 @@ def candidates(state: State, config: str) -> list[str]:
     return [digest for _, digest in state.index.candidates.get(config, ())]
 
 
-def models_there(state: State, config: str) -> Iterator[str]:
+def available_models(state: State, config: str) -> Iterator[str]:
     """Yield the digests of a config's models whose files are available, regardless of status, newest first."""
     registered = (digest for _, digest in reversed(state.index.models.get(config, ())) if digest in state.artifacts)
-    return (digest for digest in registered if not unserved(state, digest))
+    return (digest for digest in registered if not is_unavailable(state, digest))
 
 
 def dump(state: State, table: str = "") -> dict[str, Any]:

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 #: The Authorization header of the request that the current task serves. A follower forwards it with each proposal, so
 #: that a client never gains the permissions of the follower's own token.
-on_behalf: ContextVar[str] = ContextVar("on_behalf", default="")
+caller_authorization: ContextVar[str] = ContextVar("on_behalf", default="")
 
 
 class ReplicaError(Exception):
@@ -126,7 +126,7 @@ class ReplicaStatus:
         return self.role != "follower"
 
     @property
-    def why_unfit(self) -> str:
+    def unschedulable_reason(self) -> str:
         """The reason that this node should not be assigned new jobs, or an empty string if it is schedulable."""
         if self.halted or self.read_only:
             return self.halted or self.read_only or ""
@@ -224,7 +224,7 @@ class Replica(Protocol):
     async def stop(self) -> None: ...
 
 
-def why_no_leader(voters: Sequence[str], heard: Collection[str]) -> str:
+def explain_no_leader(voters: Sequence[str], heard: Collection[str]) -> str:
     """Explain why there is no leader. `heard` contains the voters that are known to be reachable."""
     reachable = [voter for voter in voters if voter in heard]
     unreachable = [voter for voter in voters if voter not in heard]

@@ -29,13 +29,13 @@ from statemachine.schema.work import Work
 from statemachine.state import TableCopies
 
 #: For each table, the fields whose values are interned because many rows share them. Empty dicts are also shared.
-_TEXTS = {
+_INTERNED_FIELDS = {
     "jobs": ("work", "work_type", "config", "peer"),
     "artifacts": ("kind", "config", "name", "job", "holders"),
 }
 _SPEC = ("work_type", "config", "template")
 _DICTS = {"work": ("counts", "metrics"), "jobs": ("total", "metrics")}
-_NOTHING: dict[str, Any] = {}
+_EMPTY_DICT: dict[str, Any] = {}
 
 
 class Interner:
@@ -54,15 +54,15 @@ class Interner:
             for row in rows:
                 spec = cast(Work, row).spec
                 self._seen[spec.work] = spec.work
-                self._point(spec, _SPEC)
-        texts, dicts = _TEXTS.get(table, ()), _DICTS.get(table, ())
+                self._intern_fields(spec, _SPEC)
+        texts, dicts = _INTERNED_FIELDS.get(table, ()), _DICTS.get(table, ())
         for row in rows if texts or dicts else ():
-            self._point(row, texts)
+            self._intern_fields(row, texts)
             for name in dicts:
                 if not getattr(row, name):
-                    force_setattr(row, name, _NOTHING)
+                    force_setattr(row, name, _EMPTY_DICT)
 
-    def _point(self, row: Any, fields: tuple[str, ...]) -> None:
+    def _intern_fields(self, row: Any, fields: tuple[str, ...]) -> None:
         seen = self._seen
         for name in fields:
             value = getattr(row, name)
@@ -200,7 +200,7 @@ def read(src: BinaryIO) -> tuple[Header, StateMachine]:
 
     Raises SnapshotDamaged. The caller adds the file name to the message.
     """
-    end = _verified(src)
+    end = _verify_checksum(src)
     src.seek(len(MAGIC))
     frames = _frames(src, end)
     head = _header(next(frames, b""))
@@ -214,7 +214,7 @@ def read(src: BinaryIO) -> tuple[Header, StateMachine]:
             gc.enable()
 
 
-def _verified(src: BinaryIO) -> int:
+def _verify_checksum(src: BinaryIO) -> int:
     """Verify the file's checksum and return the offset at which the checksum starts."""
     if src.read(len(MAGIC)) != MAGIC:
         raise SnapshotDamaged("the file does not start with the snapshot signature")

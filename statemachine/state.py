@@ -47,7 +47,7 @@ DEPENDENTS_LEVEL = 3
 #: Tables that are written outside of transactions. They stay small, so they are never copied.
 NOT_COPIED = ("cluster", "events")
 #: Number of rows at which a table gets a second copy. Listing fewer rows takes about a millisecond.
-LONG_TABLE = 40_000
+LARGE_TABLE_ROWS = 40_000
 #: Maximum number of delayed writes applied to the copies per entry, so that no entry takes long.
 MAX_WRITES = 10_000
 
@@ -65,10 +65,10 @@ class TableCopies:
         self._delayed: list[tuple[str, str, Row | None]] = []
         self._read = False
 
-    def add_long(self, tables: Mapping[str, Mapping[str, Row]]) -> None:
+    def copy_large_tables(self, tables: Mapping[str, Mapping[str, Row]]) -> None:
         """Create copies of the tables that have grown large."""
         for name, rows in tables.items():
-            if len(rows) >= LONG_TABLE and name not in NOT_COPIED and name not in self.tables:
+            if len(rows) >= LARGE_TABLE_ROWS and name not in NOT_COPIED and name not in self.tables:
                 self.tables[name] = dict(rows)
 
     def note(self, table: str, key: str, row: Row | None) -> None:
@@ -92,7 +92,7 @@ class TableCopies:
             return None
         while self._delayed:
             self.catch_up()
-        self.add_long(tables)
+        self.copy_large_tables(tables)
         self._read = True
         return self.tables
 
@@ -102,7 +102,7 @@ class TableCopies:
 
 
 #: The feature level from which all work events include the work type and config, and some events have more details.
-TOLD_LEVEL = 3
+EVENT_DETAILS_LEVEL = 3
 
 R = TypeVar("R", bound=Struct)
 S = TypeVar("S", bound=Struct)
@@ -151,10 +151,10 @@ class State:
         self.schedule = st.Schedule()
         #: Each external worker's latest claim and its time, newest last. This is local to the replica, so no transition
         #: may depend on it.
-        self.heard_claims: dict[str, tuple[int, ClaimWork]] = {}
+        self.latest_claims: dict[str, tuple[int, ClaimWork]] = {}
         self._keyed: dict[str, Struct] = {}
         #: The cached results of `_named`, by name prefix.
-        self._of_kind: dict[str, Mapping[str, Struct]] = {}
+        self._group_cache: dict[str, Mapping[str, Struct]] = {}
 
     @property
     def now_ms(self) -> int:
@@ -176,7 +176,7 @@ class State:
     def _named(self, prefix: str, kind: type[S]) -> Mapping[str, S]:
         """Return the settings of one group by key, sorted by key. The result is cached until a setting is written."""
         # Read the cache reference first, so that a result that another thread computes from old settings is discarded.
-        cache = self._of_kind
+        cache = self._group_cache
         settings = cache.get(prefix)
         if settings is None:
             settings = cache[prefix] = {
@@ -241,9 +241,9 @@ class State:
                     self.apply_setting(key, setting.value)
             elif name == "branches":
                 for branch in self.branches.values():
-                    self.settle_branch(branch)
+                    self.refresh_branch_settings(branch)
         self.cluster = cast(Cluster, self.tables["cluster"][CLUSTER_KEY])
-        self.copies.add_long(self.tables)
+        self.copies.copy_large_tables(self.tables)
         self._queue_all()
 
     def due_ms(self, table: str, key: str) -> int:
@@ -268,7 +268,7 @@ class State:
             self.index.queued[name] = {key: at for key, at in dues if at}
         self.index.requeue()
 
-    def _look_again(self, tables: Iterable[str]) -> None:
+    def _reschedule(self, tables: Iterable[str]) -> None:
         """Reschedule the rows of these tables, because their deadlines may have moved earlier."""
         for name in tables:
             due = deadlines.DUE_TIMES[name]
@@ -280,12 +280,12 @@ class State:
         value = settings_codec.decode(name, text)
         if isinstance(value, st.Timing):
             old_timing, self.timing = self.timing, value
-            self._look_again(deadlines.tables_due_earlier(old_timing, value))
+            self._reschedule(deadlines.tables_due_earlier(old_timing, value))
         elif isinstance(value, st.Limits):
             self.limits = value
         elif isinstance(value, st.Retention):
             old_retention, self.retention = self.retention, value
-            self._look_again(deadlines.tables_due_earlier(old_retention, value))
+            self._reschedule(deadlines.tables_due_earlier(old_retention, value))
         elif isinstance(value, st.Artifacts):
             self.artifact_rules = value
         elif isinstance(value, st.Autoscaling):
@@ -296,14 +296,14 @@ class State:
             self.schedule = value
         else:
             self._keyed[name] = value
-            self._of_kind = {}
+            self._group_cache = {}
             for branch in self.index.branches.get(name.removeprefix("config/"), {}).values():
-                self.settle_branch(branch)
+                self.refresh_branch_settings(branch)
 
-    def settle_branch(self, branch: Branch) -> None:
+    def refresh_branch_settings(self, branch: Branch) -> None:
         """Recompute a branch's settings, which exist only while the branch is running."""
         name, parent = f"config/{branch.branch}", branch.spec.parent
-        self._of_kind = {}
+        self._group_cache = {}
         if branch.status is not BranchStatus.RUNNING:
             self._keyed.pop(name, None)
             return
@@ -311,11 +311,11 @@ class State:
         try:
             self._keyed[name] = branch_settings.settings_of(parent, text, branch.spec.changes)
         except ValueError:
-            self._keyed[name] = branch_settings.unfit(parent, text)
+            self._keyed[name] = branch_settings.disabled_settings(parent, text)
 
     def remove_setting(self, name: str) -> None:
         del self._keyed[name]
-        self._of_kind = {}
+        self._group_cache = {}
 
 
 class TableWrites(Generic[R]):
@@ -406,7 +406,7 @@ class Txn:
         self.usage: TableWrites[Usage] = TableWrites(self, "usage", "usage")
         self.derivations: TableWrites[Derivation] = TableWrites(self, "derivations", "derivation")
         self.branches: TableWrites[Branch] = TableWrites(self, "branches", "branch")
-        self.branches.keep = self._settle_branch
+        self.branches.keep = self._refresh_branch_settings
         self.populations: TableWrites[Population] = TableWrites(self, "populations", "population")
         self.settings: TableWrites[Setting] = TableWrites(self, "settings", "setting")
         self.settings.keep = self._apply_setting
@@ -437,12 +437,14 @@ class Txn:
         return self.fence
 
     def told(self, **detail: str) -> dict[str, str]:
-        """Return the given event details at `TOLD_LEVEL` or above, and no details below that level."""
-        return detail if self.cluster.feature_level >= TOLD_LEVEL else {}
+        """Return the given event details at `EVENT_DETAILS_LEVEL` or above, and no details below that level."""
+        return detail if self.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
 
     def subject(self, row: AddWork | Job) -> dict[str, str]:
         """Return the event details by which the events of an item and its jobs are filtered: work type and config."""
-        return {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= TOLD_LEVEL else {}
+        return (
+            {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
+        )
 
     def emit(self, kind: str, key: str, **detail: str) -> None:
         """Append an event to the ring buffer, omitting empty details. `kind` is the event's name in the past tense."""
@@ -479,9 +481,9 @@ class Txn:
             self.state.apply_setting(key, row.value)
         return False
 
-    def _settle_branch(self, key: str, old: Branch | None, row: Branch) -> bool:
+    def _refresh_branch_settings(self, key: str, old: Branch | None, row: Branch) -> bool:
         self.state.index.updaters["branches"](key, old, row)
-        self.state.settle_branch(row)
+        self.state.refresh_branch_settings(row)
         return False
 
     def rollback(self) -> None:

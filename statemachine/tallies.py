@@ -22,12 +22,12 @@ class ConfigResults(Struct, frozen=True):
     promoting: dict[str, MatchResult] = {}
 
 
-def games_of(tally: Iterable[Tally]) -> int:
+def total_games(tally: Iterable[Tally]) -> int:
     """Return the total number of games."""
     return sum([t.games for t in tally])
 
 
-def score_of(tally: Iterable[Tally]) -> tuple[int, int, int]:
+def wins_draws_losses(tally: Iterable[Tally]) -> tuple[int, int, int]:
     """Return the wins, draws and losses from the point of view of player a."""
     won = drawn = lost = 0
     for t in tally:
@@ -80,12 +80,12 @@ def sum_histograms(old: tuple[int, ...], more: tuple[int, ...], sign: int) -> tu
     return tuple((old[i] if i < len(old) else 0) + sign * (more[i] if i < len(more) else 0) for i in range(width))
 
 
-def bins_of(row: MatchResult | PairStanding) -> tuple[int, ...]:
+def score_histogram(row: MatchResult | PairStanding) -> tuple[int, ...]:
     """Return the histogram of player a's points per group, or (losses, draws, wins) if not all games are in groups."""
     bins = row.histogram
-    if sum(bins) * (len(bins) - 1) == 2 * games_of(row.tally):
+    if sum(bins) * (len(bins) - 1) == 2 * total_games(row.tally):
         return bins
-    return score_of(row.tally)[::-1]
+    return wins_draws_losses(row.tally)[::-1]
 
 
 def added(row: PairStanding, result: MatchResult, sign: int) -> PairStanding:

@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import of_cluster
+from ringrift_cluster.api.routes.metrics import cluster_metrics
 from statemachine import queries
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
@@ -43,19 +43,19 @@ def test_each_alert_fires_when_it_should_and_only_then() -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-def test_each_alert_is_tried() -> None:
+def test_each_alert_has_a_test_case() -> None:
     alerts = re.findall(r"alert: (\w+)", RULES)
     assert len(alerts) >= 15
     assert [alert for alert in alerts if f'alertname="{alert}"' not in TESTS] == []
 
 
-def test_no_leader_is_told_when_no_voter_can_be_asked() -> None:
+def test_no_leader_alert_fires_when_no_voter_is_reachable() -> None:
     """In PromQL, a sum over no series is empty instead of 0."""
     assert "expr: (sum(ringrift_is_leader) or vector(0)) == 0" in RULES
 
 
-def test_what_is_said_of_the_cluster_comes_from_nodes_that_have_caught_up(replica: MemoryReplica) -> None:  # noqa: F811
-    told = {family.name for family in of_cluster(queries.overview(replica.machine.state), ())}
+def test_cluster_alerts_use_only_nodes_that_have_caught_up(replica: MemoryReplica) -> None:  # noqa: F811
+    told = {family.name for family in cluster_metrics(queries.overview(replica.machine.state), ())}
     named = re.compile(r"(ringrift_\w+)(?:\{[^}]*\})?( and on \(job, instance\) ringrift:current)?")
     found = [(name, guard) for expr in re.findall(r"expr: (.*)", RULES) for name, guard in named.findall(expr)]
     assert len([name for name, _ in found if name in told]) >= 7

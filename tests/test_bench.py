@@ -13,7 +13,7 @@ from tests.bench import cluster, etcd, feed, heartbeats
 from tests.bench.results import Results
 
 
-def test_the_table_compares_what_was_measured_and_names_what_was_not() -> None:
+def test_table_compares_results_and_lists_missing_measurements() -> None:
     results = Results()
     results.record("propose.64.per_s", 15_000.0)
     results.record("etcd.64.per_s", 7_500.0)

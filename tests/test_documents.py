@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.compat.paths import GONE
+from ringrift_cluster.compat.paths import REMOVED_PATHS
 from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.node_settings import Settings
-from ringrift_cluster.protocol.problems import TABLE
+from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.settings import codec as settings_codec
 from tests.released.interface import answers, metrics, variables
 from tests.support.endpoints import ENDPOINTS
@@ -189,7 +189,7 @@ FOREIGN_OPTIONS = {
 
 
 @each_document
-def test_every_option_that_a_sentence_names_is_one_of_some_command(document: Path) -> None:
+def test_every_documented_option_exists(document: Path) -> None:
     named = {code.split()[0] for code in INLINE.findall(document.read_text(encoding="utf-8")) if code.startswith("--")}
     assert named - options_of(APPLICATION) - FOREIGN_OPTIONS == set()
 
@@ -240,14 +240,14 @@ def test_every_endpoint_that_a_document_names_is_served(document: Path) -> None:
     assert unserved(document.read_text(encoding="utf-8")) == []
 
 
-def test_what_took_the_place_of_a_path_that_is_gone_is_served() -> None:
-    assert {path: missing for path, sentence in GONE.items() if (missing := unserved(sentence))} == {}
+def test_replacements_of_removed_endpoints_are_served() -> None:
+    assert {path: missing for path, sentence in REMOVED_PATHS.items() if (missing := unserved(sentence))} == {}
 
 
 @each_document
-def test_every_code_of_a_refusal_leaves_with_the_status_that_a_document_says(document: Path) -> None:
+def test_every_error_code_has_its_documented_http_status(document: Path) -> None:
     named = CODE.findall(document.read_text(encoding="utf-8"))
-    assert [(status, code) for status, code in named if TABLE[code].status != int(status)] == []
+    assert [(status, code) for status, code in named if ERROR_KINDS[code].status != int(status)] == []
 
 
 def test_every_metric_of_the_alerts_and_the_documents_is_offered(tmp_path: Path) -> None:
@@ -277,7 +277,7 @@ def test_every_setting_that_a_document_sets_is_taken(document: Path) -> None:
 
 
 @each_document
-def test_every_key_of_a_settings_file_that_a_document_shows_is_one(document: Path) -> None:
+def test_every_documented_settings_file_key_exists(document: Path) -> None:
     text = re.sub(r"^```python.*?^```", "", document.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
     keys = re.findall(r"^ {4,}([a-z_]+) = ", text, flags=re.MULTILINE)
     assert set(keys) - set(Settings.model_fields) == set()
@@ -322,7 +322,7 @@ def test_every_file_of_the_project_that_a_document_names_exists(document: Path) 
 # --- the checks themselves --------------------------------------------------------------------------
 
 
-def test_the_checks_of_this_file_notice_what_they_look_for(tmp_path: Path) -> None:
+def test_document_checks_detect_errors(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# A title\n")
     here = "tests/test_documents.py"

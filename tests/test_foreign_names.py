@@ -28,7 +28,7 @@ ANSWER = httptools_impl.RequestResponseCycle
         (cmaes.CatCMAwM, "_iqhist_values _rng _v_raw"),
     ],
 )
-def test_objects_of_a_library_have_what_is_used_of_them(kind: type, names: str) -> None:
+def test_library_objects_have_the_attributes_that_we_use(kind: type, names: str) -> None:
     assert set(names.split()) <= set(re.findall(r"\w+", inspect.getsource(kind)))
 
 

@@ -22,7 +22,7 @@ def expressions(board: dict[str, Any]) -> list[str]:
     return [target["expr"] for panel in board["panels"] for target in panel["targets"]]
 
 
-def test_every_metric_and_label_of_a_board_is_one_that_nodes_have(tmp_path: Path) -> None:
+def test_dashboards_use_only_exported_metrics_and_labels(tmp_path: Path) -> None:
     text = asyncio.run(answers(tmp_path, "/metrics"))[0]
     asked = " ".join(expression for path in BOARDS for expression in expressions(json.loads(path.read_text())))
     named = set(re.findall(r"ringrift_\w+", asked))

@@ -30,7 +30,7 @@ def with_heuristic_selfplay() -> list[Any]:
 
 @pytest.mark.cluster
 @pytest.mark.long("learning")
-def test_better_weights_are_found_on_all_nodes_win_their_test_and_play(tmp_path: Path) -> None:
+def test_tuned_weights_pass_evaluation_and_are_used_in_selfplay(tmp_path: Path) -> None:
     cluster = TestCluster(tmp_path, voters=1, followers=2, cpu_slots=1)
     try:
         cluster.start()

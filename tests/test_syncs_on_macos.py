@@ -12,7 +12,7 @@ import pytest
 
 from executors.agent.state_db import StateDb
 from executors.storage import durable_files
-from executors.storage.disk_errors import find_trouble
+from executors.storage.disk_errors import probe_disk
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.log_store import SqliteStore
 
@@ -63,9 +63,9 @@ def test_a_full_disk_is_found_without_posix_fallocate(tmp_path: Path, monkeypatc
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.delattr(os, "posix_fallocate", raising=False)
-    assert find_trouble(tmp_path) is None
+    assert probe_disk(tmp_path) is None
     with monkeypatch.context() as full:
         full.setattr(os, "write", write_to_full_disk)
-        trouble = find_trouble(tmp_path)
+        trouble = probe_disk(tmp_path)
     assert trouble is not None
     assert trouble.is_full

@@ -25,7 +25,7 @@ def settings() -> dict[str, list[str]]:
     return found
 
 
-def test_a_node_is_started_again_unless_that_would_repeat_its_end_or_it_was_told_to_end() -> None:
+def test_node_restarts_except_after_permanent_errors_or_a_requested_stop() -> None:
     unit = settings()
     assert unit["Restart"] == ["on-failure"]
     told_twice = [128 + 2, 128 + 15]
@@ -38,7 +38,7 @@ def test_a_job_that_is_killed_for_memory_does_not_stop_its_node() -> None:
     assert settings()["OOMPolicy"] == ["continue"]
 
 
-def test_the_data_directory_is_its_owners_alone() -> None:
+def test_data_directory_is_accessible_only_to_its_owner() -> None:
     assert settings()["StateDirectoryMode"] == ["0700"]
 
 

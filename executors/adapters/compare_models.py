@@ -23,11 +23,11 @@ from scripts import evaluate_ai_models as script
 
 BASELINES = {"heuristic": "baseline_heuristic", "random": "random"}
 #: Side length of each board. For a hexagonal board, the side length of the enclosing square.
-SIZES = {"square8": 8, "hex8": 9, "square19": 19, "hexagonal": 25}
+BOARD_SIZES = {"square8": 8, "hex8": 9, "square19": 19, "hexagonal": 25}
 MAX_MOVES = 500
 
 
-def weights_of(player: str) -> dict[str, float] | None:
+def load_heuristic_weights(player: str) -> dict[str, float] | None:
     """Return the player's heuristic weights, or None if the player is a model."""
     if player == "heuristic":
         return {}
@@ -56,7 +56,7 @@ def play_heuristics(a: dict[str, float], b: dict[str, float], board: str, option
     seats = [game % args.num_players for game in range(args.games)]
     players = [[a if seat == a_seat else b for seat in range(args.num_players)] for a_seat in seats]
     runner = run_gpu_selfplay.GPUSelfPlayGenerator(
-        board_size=SIZES[board],
+        board_size=BOARD_SIZES[board],
         num_players=args.num_players,
         batch_size=args.games,
         board_type=board,
@@ -79,7 +79,7 @@ def main() -> None:
     args, script_args = parser.parse_known_args()
     if "--help" in script_args:
         parser.print_help()
-    weights_a, weights_b = weights_of(args.a), weights_of(args.b)
+    weights_a, weights_b = load_heuristic_weights(args.a), load_heuristic_weights(args.b)
     if weights_a or weights_b:
         if weights_a is None or weights_b is None:
             sys.exit("heuristic weights can only play against other weights or the default heuristic, not a model")

@@ -32,21 +32,21 @@ PLAYERS = {
     "nn-minimax": ("minimax_ai", "MinimaxAI"),
     "nnue-guided": ("minimax_ai", "MinimaxAI"),
 }
-WITHOUT_MODEL = ("random", "heuristic", "maxn", "brs")
+ENGINES_WITHOUT_MODEL = ("random", "heuristic", "maxn", "brs")
 #: Engines that `mixed` samples once per game and `diverse` samples once per seat. gumbel-mcts is included only with a
 #: GPU, because a game takes minutes on a CPU.
-MIXED = tuple(
+MIXED_ENGINES = tuple(
     engine
     for engine in PLAYERS
     if engine != "nnue-guided" and (engine != "gumbel-mcts" or os.environ.get("CUDA_VISIBLE_DEVICES"))
 )
 #: Engines whose constructor takes the board type. The other engines work on any board.
-TOLD_THE_BOARD = ("gumbel-mcts", "policy-only")
+ENGINES_WITH_BOARD_ARGUMENT = ("gumbel-mcts", "policy-only")
 #: Settings that make the heuristic evaluate only a few moves, so that a game takes seconds instead of minutes.
-QUICK = {"heuristic_eval_mode": "light", "training_move_sample_limit": 16}
+FAST_HEURISTIC_SETTINGS = {"heuristic_eval_mode": "light", "training_move_sample_limit": 16}
 
 
-class Valued:
+class ModelEvaluator:
     """Evaluates positions with the model, through the interface that the minimax search expects."""
 
     def __init__(self, player: int, config: Any, board: Any) -> None:
@@ -61,11 +61,11 @@ class Valued:
         return float(values[0]) * (10_000 if position.current_player == self.player else -10_000)
 
 
-def player_of(engine: str, number: int, seed: int, args: argparse.Namespace) -> Any:
+def create_player(engine: str, number: int, seed: int, args: argparse.Namespace) -> Any:
     """Create the player for a seat. Exit if its model cannot be loaded."""
     module_name, class_name = PLAYERS[engine]
     module: Any = importlib.import_module(f"app.ai.{module_name}")
-    if engine not in WITHOUT_MODEL:
+    if engine not in ENGINES_WITHOUT_MODEL:
         module.logger.warning = sys.exit  # Otherwise a player whose model fails would continue without it.
     board = BoardType(args.board_type)
     model = str(Path(args.nnue).absolute().with_suffix("")) if engine == "nnue-guided" and args.nnue else None
@@ -74,20 +74,20 @@ def player_of(engine: str, number: int, seed: int, args: argparse.Namespace) -> 
         think_time=args.think_ms,
         randomness=1.0 if engine == "random" else 0.05,
         rng_seed=seed % (1 << 31),
-        use_neural_net=engine not in WITHOUT_MODEL,
+        use_neural_net=engine not in ENGINES_WITHOUT_MODEL,
         nn_model_id=model if engine == "nnue-guided" else args.model,
         board_type=board.value,
         gumbel_simulation_budget=args.simulations,
-        **(QUICK if engine == "heuristic" else {}),
+        **(FAST_HEURISTIC_SETTINGS if engine == "heuristic" else {}),
     )
     if engine == "nnue-guided":
         from app.ai.nnue import load_nnue_model
 
         if load_nnue_model(board, args.num_players, model, allow_fresh=False) is None:
             sys.exit("nnue-guided: the checkout has no NNUE model for this board; provide one as the input 'nnue'")
-    player = getattr(module, class_name)(number, config, *([board] if engine in TOLD_THE_BOARD else []))
+    player = getattr(module, class_name)(number, config, *([board] if engine in ENGINES_WITH_BOARD_ARGUMENT else []))
     if engine == "nn-minimax":
-        player.nnue_evaluator, player.use_nnue = Valued(number, config, board), True
+        player.nnue_evaluator, player.use_nnue = ModelEvaluator(number, config, board), True
         player._pending_nnue_init = False
     return player
 
@@ -111,16 +111,16 @@ def main() -> None:
         rng = random.Random(options.seed + game)
         engines = [options.engine] * len(numbers)
         if options.engine == "mixed":
-            engines = [rng.choice(MIXED)] * len(numbers)
+            engines = [rng.choice(MIXED_ENGINES)] * len(numbers)
         elif options.engine == "diverse":
-            engines = [rng.choice(MIXED) for _ in numbers]
+            engines = [rng.choice(MIXED_ENGINES) for _ in numbers]
         if options.opponent == "heuristic":
             engines = ["heuristic" if (game + seat) % 2 else engine for seat, engine in enumerate(engines)]
         # Seed the players explicitly, because the script would seed them from the clock.
         first_seed = options.seed + game * len(numbers)
         engine_by_player = dict(zip(numbers, engines, strict=True))
         player_by_number = {
-            n: player_of(engine, n, first_seed + seat, options)
+            n: create_player(engine, n, first_seed + seat, options)
             for seat, (n, engine) in enumerate(engine_by_player.items())
         }
         return player_by_number, {f"player_{n}_ai_type": engine for n, engine in engine_by_player.items()}

@@ -25,10 +25,10 @@ from typing import Any
 from app.ai import neural_net
 
 #: Type prefixes of forced no-op moves and skip moves.
-PASSING = ("no_", "skip_")
+PASS_MOVE_PREFIXES = ("no_", "skip_")
 
 
-def databases(options: list[str]) -> list[str]:
+def import_jsonl_inputs(options: list[str]) -> list[str]:
     """Import all JSON Lines inputs into one database, and return the options with that database in their place."""
     inputs = {option: Path(option.removeprefix("--db=")) for option in options if option.startswith("--db=")}
     jsonl_inputs = {option: path for option, path in inputs.items() if path.open("rb").read(1) == b"{"}
@@ -68,11 +68,11 @@ def main() -> None:
 
     def encode_choice(move: Any, board: Any) -> Any:
         # The script omits moves that have no valid index.
-        return neural_net.INVALID_MOVE_INDEX if move.type.value.startswith(PASSING) else encode(move, board)
+        return neural_net.INVALID_MOVE_INDEX if move.type.value.startswith(PASS_MOVE_PREFIXES) else encode(move, board)
 
     if args.moves == "choices":
         neural_net.encode_move_for_board = encode_choice
-    sys.argv = ["scripts/export_replay_dataset.py", *databases(script_args)]
+    sys.argv = ["scripts/export_replay_dataset.py", *import_jsonl_inputs(script_args)]
     runpy.run_path(sys.argv[0], run_name="__main__")
 
 

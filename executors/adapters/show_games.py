@@ -21,11 +21,11 @@ from pathlib import Path
 from typing import Any
 
 #: Type prefixes of forced no-op moves and skip moves.
-PASSING = ("no_", "skip_")
+PASS_MOVE_PREFIXES = ("no_", "skip_")
 HEXAGONS = ("hex8", "hexagonal")
 
 
-def line_of(file: Path, number: int) -> bytes:
+def read_game_line(file: Path, number: int) -> bytes:
     """Return the JSON line of a game, or empty bytes if the file is a database. Exit if the line does not exist."""
     with file.open("rb") as lines:
         if lines.read(6) == b"SQLite":
@@ -35,7 +35,7 @@ def line_of(file: Path, number: int) -> bytes:
     return line or sys.exit(f"game {number} does not exist in the file")
 
 
-def chosen_game(path: Path, board: str, players: int, number: int) -> tuple[str, int | None]:
+def find_game(path: Path, board: str, players: int, number: int) -> tuple[str, int | None]:
     """Return the ID and the winner of a game. Exit if the game does not exist."""
     with contextlib.closing(sqlite3.connect(path)) as database:
         # Some scripts store the board type in upper case.
@@ -89,7 +89,7 @@ def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -
         return {"board": board.lines(state.board), **grid, "labels": heights}
 
     for move in moves:
-        if not move.type.value.startswith(PASSING):
+        if not move.type.value.startswith(PASS_MOVE_PREFIXES):
             cells = [board.cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
             yield {**shown(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
         state = replay(state, move)
@@ -98,7 +98,7 @@ def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -
     yield {**shown(), "value": [float(n == winner) if winner else round(1 / len(players), 3) for n in players]}
 
 
-def recorded(record: dict[str, Any]) -> list[dict[str, Any]]:
+def positions_from_record(record: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the positions of a JSON game record, or an empty list if the record omits forced moves."""
     from app.game_engine import GameEngine
     from app.models import BoardType, GameState, Move
@@ -114,7 +114,7 @@ def recorded(record: dict[str, Any]) -> list[dict[str, Any]]:
         return []
 
 
-def replayed(path: Path, line: bytes, board: str, players: int, number: int) -> list[dict[str, Any]]:
+def positions_from_database(path: Path, line: bytes, board: str, players: int, number: int) -> list[dict[str, Any]]:
     """Return the positions of a game in a database. If `line` is given, import it into the database first."""
     from app.db.game_replay import GameReplayDB
     from app.game_engine import GameEngine
@@ -125,7 +125,7 @@ def replayed(path: Path, line: bytes, board: str, players: int, number: int) -> 
 
         if not import_game(games, json.loads(line), "games"):
             sys.exit("the checkout's rules cannot replay this game")
-    game_id, winner = chosen_game(path, board, players, number)
+    game_id, winner = find_game(path, board, players, number)
 
     def replay(state: Any, move: Any) -> Any:
         return GameEngine.apply_move(games._auto_inject_before_move(state, move), move, trace_mode=True)
@@ -142,14 +142,14 @@ def main() -> None:
     parser.add_argument("--board-type", required=True)
     parser.add_argument("--num-players", type=int, required=True)
     args = parser.parse_args()
-    line = line_of(args.file, args.number)
+    line = read_game_line(args.file, args.number)
     # Redirect stdout, because the checkout's modules also print to it.
     output, sys.stdout = sys.stdout, sys.stderr
     with tempfile.TemporaryDirectory() as folder:
-        game_positions = recorded(json.loads(line)) if line else []
+        game_positions = positions_from_record(json.loads(line)) if line else []
         if not game_positions:
             path, number = (Path(folder, "game.db"), 1) if line else (args.file, args.number)
-            game_positions = replayed(path, line, args.board_type, args.num_players, number)
+            game_positions = positions_from_database(path, line, args.board_type, args.num_players, number)
     for position in game_positions:
         output.write(json.dumps(position) + "\n")
     output.flush()

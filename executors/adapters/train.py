@@ -56,7 +56,7 @@ def delete_averaging_files(directory: Path) -> None:
         path.unlink()
 
 
-def keep_pruning(directory: Path) -> None:
+def prune_periodically(directory: Path) -> None:
     while True:
         time.sleep(PRUNE_EVERY_S)
         prune(directory)
@@ -74,7 +74,7 @@ def main() -> None:
     resume = ["--resume", str(checkpoint)] if checkpoint else []
     sys.argv[1:] = ["--checkpoint-dir", str(args.checkpoint_dir), *arguments, *resume]
     delete_averaging_files(args.checkpoint_dir)
-    threading.Thread(target=keep_pruning, args=(args.checkpoint_dir,), daemon=True).start()
+    threading.Thread(target=prune_periodically, args=(args.checkpoint_dir,), daemon=True).start()
     runpy.run_module("app.training.train", run_name="__main__", alter_sys=True)
 
 

@@ -37,11 +37,11 @@ from executors.agent.clones import check_data_directory
 from executors.agent.context import AgentContext, AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, Heartbeat, SendHeartbeat
 from executors.agent.node_facts import NodeFacts
-from executors.agent.node_programs import TOLD_LEVEL, NodePrograms
+from executors.agent.node_programs import PROGRAM_STATUS_LEVEL, NodePrograms
 from executors.agent.project_builds import ProjectBuilds
-from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, plan, view_of
+from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, plan, read_agent_view
 from executors.agent.runner.job_runners import JobRunners
-from executors.agent.runner.steps.losses import keep_losses
+from executors.agent.runner.steps.losses import record_losses
 from executors.agent.self_check import SelfCheck
 from executors.agent.state_db import StateDb, StateDbError
 from executors.drivers.base import Driver
@@ -69,20 +69,20 @@ PAUSE_FACTOR = 9
 #: Minimum pause between reconciliation passes. On a busy cluster, every Raft log entry would trigger a pass.
 MIN_PAUSE_S = 0.02
 #: Timeout for the final check for a preemption notice during shutdown.
-LAST_NOTICE_S = 2.0
+FINAL_NOTICE_TIMEOUT_S = 2.0
 #: Before stopping its jobs, a node waits up to this long for the cluster to acknowledge that it accepts no new jobs.
-TOLD_S = 2.0
+NOT_READY_ACK_TIMEOUT_S = 2.0
 #: Intervals for reading the loss values of training jobs and for checking one old loss file.
-LOSSES_EVERY_S, MEND_EVERY_S = 3.0, 60.0
-LEAVING = "the node process is stopping"
+LOSS_POLL_INTERVAL_S, LOSS_REPAIR_INTERVAL_S = 3.0, 60.0
+SHUTDOWN_REASON = "the node process is stopping"
 #: Time limit for copying artifacts to other nodes when the machine is being preempted.
-SEND_AWAY_S = 30.0
+EVACUATION_TIMEOUT_S = 30.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
 CANCELLED_CLOSE_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class AgentFigures:
+class AgentStats:
     """The counters and state of an agent, for status pages and metrics."""
 
     incarnation: int
@@ -139,7 +139,7 @@ class Agent:
         self.logs = Logs(data_dir)
         self._replica = replica
         self._clock = clock or host.HostClock()
-        self._own_http = http is None
+        self._owns_http_client = http is None
         self._http = http or httpx.AsyncClient(timeout=httpx.Timeout(30.0, connect=5.0), trust_env=False)
         blobs = blobs or BlobStore(data_dir / "artifacts")
         disk, starts = ThreadPoolExecutor(4, "agent-disk"), ThreadPoolExecutor(2, "agent-starts")
@@ -148,7 +148,7 @@ class Agent:
             if not store_peer:
                 # `belong_to` overwrites the only record of which cluster an earlier release stored its files for.
                 StoreOwnership(blobs).inherit(state_db.cluster_id, cluster_id)
-            state_db.belong_to(cluster_id)
+            state_db.set_cluster(cluster_id)
         (data_dir / "jobs").mkdir(parents=True, exist_ok=True)
         self.context = AgentContext(
             peer=peer,
@@ -170,7 +170,7 @@ class Agent:
                 object_store=object_store,
                 timeouts=self.options.patience,
             ),
-            saved=lambda: self._saved(),
+            saved=lambda: self._on_checkpoint_saved(),
             freed=lambda gpus: self.runners.freed(gpus),
             programs=NodePrograms(lambda: self.heartbeat.tell(self.heartbeat.facts, self._programs())),
             cpus=host.cores_for_jobs(self.options.reserve_cpus),
@@ -184,8 +184,8 @@ class Agent:
                 boot_id=self.context.boot_id,
                 disk_floor=self.options.disk_floor,
             )
-        self._lent_pool = self.context.blobs.pool is None
-        if self._lent_pool:
+        self._shares_disk_pool = self.context.blobs.pool is None
+        if self._shares_disk_pool:
             self.context.blobs.pool = disk
         self._wake = asyncio.Event()
         self._halt = asyncio.Event()
@@ -219,12 +219,12 @@ class Agent:
                 await self.context.on_disk(self.context.projects.find)
             self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.options.notice.refusal())
             self.heartbeat.incarnation = self.context.state_db.next_incarnation(self._clock.wall_ms())
-            await _first(check_data_directory(self.context), self._halt.wait())
+            await _run_until_first_done(check_data_directory(self.context), self._halt.wait())
             if self._halt.is_set():
                 return
             await self.runners.adopt()
             self._adopted.set()
-            await _first(self._serve(), self._halt.wait())
+            await _run_until_first_done(self._serve(), self._halt.wait())
         finally:
             self._halt.set()
             tasks = list(self.runners.tasks.values())
@@ -234,7 +234,7 @@ class Agent:
             if self.context.projects is not None:
                 await self.context.projects.close()
             await self._close_in_thread()
-            if self._own_http:
+            if self._owns_http_client:
                 await self._http.aclose()
             self._ended.set()
 
@@ -247,7 +247,7 @@ class Agent:
 
     def _close(self) -> None:
         """Wait for the thread pools to finish, then close open files. Blocking."""
-        if self._lent_pool:
+        if self._shares_disk_pool:
             self.context.blobs.pool = None  # The artifact store may outlive the agent.
         self.heartbeat.close()
         self.context.starts.shutdown()
@@ -266,12 +266,14 @@ class Agent:
             self._close()
             return
         if stop_jobs:
-            await _first(self._adopted.wait(), self._ended.wait())  # Also stop the jobs of an earlier agent.
+            await _run_until_first_done(
+                self._adopted.wait(), self._ended.wait()
+            )  # Also stop the jobs of an earlier agent.
             # Report the node as not ready first, or the requeued items would be scheduled here again.
-            self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=LEAVING))
+            self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=SHUTDOWN_REASON))
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TOLD_S):
-                    await _first(self.heartbeat.told(), self._ended.wait())
+                async with asyncio.timeout(NOT_READY_ACK_TIMEOUT_S):
+                    await _run_until_first_done(self.heartbeat.told(), self._ended.wait())
             self.runners.stop_all("the node is stopping")
             stop_timeout_s = (
                 max((runner.grace_s for runner in self.runners.values()), default=0.0) + self.options.margin_s + 5.0
@@ -279,13 +281,13 @@ class Agent:
             if self.runners.tasks:
                 await asyncio.wait(self.runners.tasks.values(), timeout=stop_timeout_s)
             if self.context.notice or self._saved_while_leaving:
-                await _first(self.storage.replicate_within(SEND_AWAY_S), self._ended.wait())
+                await _run_until_first_done(self.storage.replicate_within(EVACUATION_TIMEOUT_S), self._ended.wait())
         self._halt.set()
         await self._ended.wait()
 
-    def status(self) -> AgentFigures:
+    def status(self) -> AgentStats:
         phases = [runner.phase for runner in self.runners.values()]
-        return AgentFigures(
+        return AgentStats(
             incarnation=self.heartbeat.incarnation,
             joined=self.heartbeat.joined,
             index=self._index,
@@ -306,14 +308,14 @@ class Agent:
         await self.heartbeat.join()
         await self._claim()
         self._start_limits.seen()
-        await _first(
+        await _run_until_first_done(
             self._follow(),
             self._check_and_reconcile(),
             self.heartbeat.run(),
             self._maintain(),
             self.storage.run(),
             self._watch_notice(),
-            self._keep_losses(),
+            self._record_losses(),
         )
 
     async def _claim(self) -> None:
@@ -344,13 +346,13 @@ class Agent:
         await self.self_check.first(self.heartbeat.facts)
         if refusal := self.self_check.refusal:
             self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal))
-        await _first(self._reconcile(), self.self_check.run())
+        await _run_until_first_done(self._reconcile(), self.self_check.run())
 
     async def _reconcile(self) -> None:
         while True:
             start_s = self._clock.boot_s()
             self._wake.clear()
-            await self._pass()
+            await self._reconcile_once()
             duration_s = self._clock.boot_s() - start_s
             self._last_pass_at_ms = self._clock.wall_ms()
             await asyncio.sleep(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR))
@@ -360,10 +362,10 @@ class Agent:
             except TimeoutError:
                 continue
 
-    async def _pass(self) -> None:
+    async def _reconcile_once(self) -> None:
         """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
         try:
-            read_result = await self._replica.read(partial(view_of, peer=self.context.peer))
+            read_result = await self._replica.read(partial(read_agent_view, peer=self.context.peer))
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
             return
@@ -398,7 +400,7 @@ class Agent:
         if not actions:
             return
         try:
-            self.context.state_db.acted_on(index)
+            self.context.state_db.record_index(index)
         except StateDbError as error:
             # Running jobs continue, but no job starts without a record.
             log.error("event=pass_skipped error=%s", error)
@@ -407,7 +409,7 @@ class Agent:
             self.runners.perform(action, assigned.get((action.job, action.fence)))
         logged_actions = [action for action in actions if action.kind is not ActionKind.FORGET]
         if logged_actions:
-            log.info("event=pass index=%d did=%s", index, _summary(logged_actions))
+            log.info("event=pass index=%d did=%s", index, _summarize_actions(logged_actions))
 
     # --- Preemption by the provider or the machine's owner ---
 
@@ -418,7 +420,7 @@ class Agent:
         Stopped jobs leave a partial result or a checkpoint, as they do after any other stop.
         """
         notice = self.options.notice
-        while notice.watches:
+        while notice.has_sources:
             notice_text = await notice.poll()
             if notice_text != self.context.notice:
                 log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
@@ -436,11 +438,11 @@ class Agent:
         shutdown.
         """
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LAST_NOTICE_S):
+            async with asyncio.timeout(FINAL_NOTICE_TIMEOUT_S):
                 self.context.notice = await self.options.notice.poll() or self.context.notice
         return bool(self.context.notice)
 
-    def _saved(self) -> None:
+    def _on_checkpoint_saved(self) -> None:
         """Replicate a new checkpoint immediately during preemption. During a normal shutdown, defer this to `stop`."""
         self._saved_while_leaving |= self._start_limits.leaving
         if self.context.notice:
@@ -454,8 +456,8 @@ class Agent:
             facts = await self.node.facts()
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
-            secrets_error = await self.context.on_disk(secrets_file.complaint, self.options.program_env_file)
-            leaving_reason = LEAVING if self._start_limits.leaving else ""
+            secrets_error = await self.context.on_disk(secrets_file.validation_error, self.options.program_env_file)
+            leaving_reason = SHUTDOWN_REASON if self._start_limits.leaving else ""
             not_ready_reason = (
                 leaving_reason
                 or self.context.notice
@@ -481,28 +483,28 @@ class Agent:
         if self.context.feature_level >= 4:  # Earlier releases cannot decode this report.
             self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
-    async def _keep_losses(self) -> None:
+    async def _record_losses(self) -> None:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""
         context, last_repair_s = self.context, self._clock.boot_s()
-        repair_steps = recorder.mending(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
+        repair_steps = recorder.repair_idle_files(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
-            await asyncio.sleep(LOSSES_EVERY_S)
+            await asyncio.sleep(LOSS_POLL_INTERVAL_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:
-                await keep_losses(runner)
-            if self._clock.boot_s() - last_repair_s >= MEND_EVERY_S:
+                await record_losses(runner)
+            if self._clock.boot_s() - last_repair_s >= LOSS_REPAIR_INTERVAL_S:
                 last_repair_s = self._clock.boot_s()
                 await context.on_disk(next, repair_steps)
 
     def _programs(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
         context = self.context
-        if context.feature_level < TOLD_LEVEL:
+        if context.feature_level < PROGRAM_STATUS_LEVEL:
             return {}
         ready = context.projects.ready if context.projects is not None else ()
         return context.programs.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
 
 
-async def _first(*coroutines: Coroutine[Any, Any, object]) -> None:
+async def _run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> None:
     """Run coroutines concurrently until one finishes, propagate its exception if any, and cancel the others."""
     tasks = [asyncio.create_task(step) for step in coroutines]
     try:
@@ -515,7 +517,7 @@ async def _first(*coroutines: Coroutine[Any, Any, object]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _summary(actions: Sequence[Action]) -> str:
+def _summarize_actions(actions: Sequence[Action]) -> str:
     """Summarize actions for the log, with at most 5 jobs per kind: `start=w1.1,w2.1 stop=w3.1(stop requested)`."""
     parts = []
     for kind in ActionKind:

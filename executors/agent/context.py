@@ -71,7 +71,7 @@ class AgentContext:
     programs: NodePrograms = field(default_factory=NodePrograms)
     timing: Timing = field(default_factory=Timing)
     #: Time at which the last acknowledged heartbeat was sent. Every lease is measured from this time.
-    heard_s: float = 0.0
+    last_heartbeat_s: float = 0.0
     #: The provider's preemption notice, or empty if there is none.
     notice: str = ""
     #: Job counters since the agent started.

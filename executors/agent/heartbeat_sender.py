@@ -31,9 +31,9 @@ log = logging.getLogger(__name__)
 SendHeartbeat = Callable[[Beat], Awaitable[int]]
 
 #: Maximum number of jobs whose progress one heartbeat can carry. The heartbeat command imposes this limit.
-PROGRESS_PER_BEAT = 256
+MAX_PROGRESS_PER_HEARTBEAT = 256
 #: A heartbeat is due after this fraction of its interval, because timers never fire early but often fire late.
-DUE = 0.9
+DUE_FRACTION = 0.9
 
 
 class Heartbeat:
@@ -65,7 +65,7 @@ class Heartbeat:
         #: GPUs that running jobs leave idle. Each change is sent with the next heartbeat.
         self.idle_gpus: tuple[str, ...] = ()
         self._idle_gpus_sent: tuple[str, ...] = ()
-        self._sooner = asyncio.Event()
+        self._wakeup = asyncio.Event()
         #: Notified after each acknowledged heartbeat.
         self._sent = asyncio.Condition()
         #: A dedicated thread, so that lease renewal never waits for large files to be hashed.
@@ -79,11 +79,11 @@ class Heartbeat:
         """Update the node facts, and trigger an early heartbeat if they have changed."""
         self.facts, self.programs = facts, self.programs if programs is None else programs
         if self.joined and (facts, self.programs) != (self._facts_sent, self._programs_sent):
-            self._sooner.set()
+            self._wakeup.set()
 
     def reschedule(self) -> None:
         """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
-        self._sooner.set()
+        self._wakeup.set()
 
     async def told(self) -> None:
         """Wait until the cluster has acknowledged the current node facts."""
@@ -107,7 +107,7 @@ class Heartbeat:
                     self.joined = True
                     self._facts_sent, self._load_sent, self._programs_sent = facts, None, {}
                     self._idle_gpus_sent = ()
-                    context.heard_s = sent_s
+                    context.last_heartbeat_s = sent_s
                     log.info("event=joined peer=%s incarnation=%d", context.peer, self.incarnation)
                     return
                 if result.code == Code.CONFLICT:
@@ -122,7 +122,7 @@ class Heartbeat:
     async def run(self) -> None:
         """Send heartbeats periodically, and early if job progress or node facts change. Raises AgentRefused."""
         context, retry_s = self._context, 0.0
-        woken_s = context.heard_s
+        woken_s = context.last_heartbeat_s
         while True:
             interval_s = context.timing.heartbeat_ms / 1000
             next_s = woken_s + (retry_s or min(interval_s, context.options.progress_every_s))
@@ -134,19 +134,19 @@ class Heartbeat:
             woken_s = context.clock.boot_s()
             last_sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
             has_changes = bool(progress_runners) or (self.facts, self.load, self.programs, self.idle_gpus) != last_sent
-            if not has_changes and not retry_s and woken_s - context.heard_s < interval_s * DUE:
+            if not has_changes and not retry_s and woken_s - context.last_heartbeat_s < interval_s * DUE_FRACTION:
                 continue
-            retry_s = 0.0 if await self._beat(progress_runners, woken_s) else min(interval_s / 4, 2.0)
+            retry_s = 0.0 if await self._send_heartbeat_once(progress_runners, woken_s) else min(interval_s / 4, 2.0)
 
     async def _sleep_until(self, at_s: float) -> None:
-        self._sooner.clear()
+        self._wakeup.clear()
         try:
             async with asyncio.timeout(max(at_s - self._context.clock.boot_s(), 0.0)):
-                await self._sooner.wait()
+                await self._wakeup.wait()
         except TimeoutError:
             return
 
-    async def _beat(self, reported: list[JobRunner], sent_s: float) -> bool:
+    async def _send_heartbeat_once(self, reported: list[JobRunner], sent_s: float) -> bool:
         """Send one heartbeat. If it is acknowledged, extend the job leases and return True."""
         context, facts, load, programs = self._context, self.facts, self.load, self.programs
         new_facts = facts if facts != self._facts_sent else None
@@ -154,7 +154,7 @@ class Heartbeat:
         new_programs = programs if programs != self._programs_sent else None
         idle_gpus = self.idle_gpus
         new_idle_gpus = idle_gpus if idle_gpus != self._idle_gpus_sent else None
-        progress = tuple(_progress_of(a) for a in reported)
+        progress = tuple(_job_progress(a) for a in reported)
         beat = Beat(context.peer, self.incarnation, new_facts, progress, new_load, new_programs, new_idle_gpus)
         try:
             async with asyncio.timeout(context.options.request_timeout_s):
@@ -168,7 +168,7 @@ class Heartbeat:
                 runner.progress.sent_s = 0.0
             return False
         else:
-            context.heard_s = sent_s
+            context.last_heartbeat_s = sent_s
             self._facts_sent, self._load_sent, self._programs_sent = facts, load, programs
             self._idle_gpus_sent = idle_gpus
             async with self._sent:
@@ -178,15 +178,17 @@ class Heartbeat:
 
     def _progress(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
-        now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE
-        return list(islice((runner for runner in runners if runner.progress.is_due(now_s, every_s)), PROGRESS_PER_BEAT))
+        now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE_FRACTION
+        return list(
+            islice((runner for runner in runners if runner.progress.is_due(now_s, every_s)), MAX_PROGRESS_PER_HEARTBEAT)
+        )
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
             if not runner.orders.disowned:
-                runner.renew(self._context.heard_s + runner.job.lease_ms / 1000)
+                runner.renew(self._context.last_heartbeat_s + runner.job.lease_ms / 1000)
 
 
-def _progress_of(runner: JobRunner) -> JobProgress:
+def _job_progress(runner: JobRunner) -> JobProgress:
     totals = runner.progress.totals
     return JobProgress(*runner.key, totals.counts if totals else {}, totals.total if totals else {})

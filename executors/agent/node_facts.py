@@ -54,7 +54,7 @@ class NodeFacts:
         self._disk_free_bytes = 0
         #: The last reported CPU and RAM load, and the time at which it was measured.
         self.load: MachineLoad | None = None
-        self._loaded_s = 0.0
+        self._load_measured_s = 0.0
         self._context = context
         self._gpus = gpus
         self._low_disk = ""
@@ -77,7 +77,7 @@ class NodeFacts:
         """The GPUs on which no job may start, because their memory is not yet free or they are suspect but not yet
         drained.
         """
-        return frozenset(self._settling) | frozenset(self.suspects.doubts)
+        return frozenset(self._settling) | frozenset(self.suspects.suspicions)
 
     def first_facts(self) -> PeerFacts:
         """Scan the GPUs for the first time, and return the node facts to send when joining the cluster. Blocking."""
@@ -132,7 +132,9 @@ class NodeFacts:
         not_ready = self._low_disk.partition(":")[0]
         self._measure_load()
         step = max(self._base.disk_bytes // 50, host.GIB)
-        self._disk_free_bytes = health.round_to_step(self._disk_free_bytes, floor.above(disks[0]), step, up=False)
+        self._disk_free_bytes = health.round_to_step(
+            self._disk_free_bytes, floor.headroom_bytes(disks[0]), step, up=False
+        )
         return replace(
             self._base,
             gpus=tuple(self._with_fault(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus),
@@ -145,9 +147,9 @@ class NodeFacts:
     def _measure_load(self) -> None:
         """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""
         now, state = self._context.clock.boot_s(), self._context.replica.live_state()
-        if now - self._loaded_s < LOAD_EVERY_S or state is None or state.cluster.feature_level < 2:
+        if now - self._load_measured_s < LOAD_EVERY_S or state is None or state.cluster.feature_level < 2:
             return
-        self._loaded_s = now
+        self._load_measured_s = now
         load = self._context.driver.load()
         if load is not None:
             cpu_percent, ram_free_bytes, step = (
@@ -162,7 +164,7 @@ class NodeFacts:
             )
 
     def _with_fault(self, gpu: Gpu) -> Gpu:
-        if gpu.fault or not self._is_late(gpu.uuid):
+        if gpu.fault or not self._is_memory_overdue(gpu.uuid):
             return gpu
         return replace(gpu, fault="memory: GPU memory of a finished job has not been freed")
 
@@ -181,7 +183,7 @@ class NodeFacts:
             self._reported[gpu.uuid] = health.reported_gpu(gpu, reading, foreign_bytes, self._reported.get(gpu.uuid))
             if reading is not None:
                 self._settle(gpu.uuid, reading.used_bytes - foreign_bytes, gpu.uuid in settling)
-                self.suspects.clocks(gpu.uuid, reading.slowdown)
+                self.suspects.record_clocks(gpu.uuid, reading.slowdown)
             elif gpu.uuid in settling and not gpu.fault:
                 self._settling.pop(gpu.uuid, None)  # Without a memory reading, there is nothing to wait for.
             memory_by_job = (
@@ -204,20 +206,23 @@ class NodeFacts:
         """
         jobs_dir, pids_are_valid = self._context.data_dir / "jobs", self._foreign_programs is None
         return health.memory_of_jobs(
-            reading, foreign, holders, lambda pid: health.job_of(pid, jobs_dir) if pids_are_valid and holders else ""
+            reading,
+            foreign,
+            holders,
+            lambda pid: health.find_job_of_process(pid, jobs_dir) if pids_are_valid and holders else "",
         )
 
     def _foreign_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
         """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
         jobs_dir = self._context.data_dir / "jobs"
         if self._foreign_programs is None:
-            return health.foreign_memory(reading, lambda pid: bool(health.job_of(pid, jobs_dir)), busy)
+            return health.foreign_memory(reading, lambda pid: bool(health.find_job_of_process(pid, jobs_dir)), busy)
         # A finished job's processes do not outlive the timeout, so any that remain were started by others during the
         # job.
-        foreign_pids = self._foreign_programs.seen(uuid, reading, busy and not self._is_late(uuid))
+        foreign_pids = self._foreign_programs.seen(uuid, reading, busy and not self._is_memory_overdue(uuid))
         return health.foreign_memory(reading, lambda pid: pid not in foreign_pids, busy)
 
-    def _is_late(self, uuid: str) -> bool:
+    def _is_memory_overdue(self, uuid: str) -> bool:
         """Return whether a GPU still has memory in use that a finished job should have freed by now."""
         return uuid in self._overdue and uuid in self._settling
 
@@ -253,15 +258,15 @@ class NodeFacts:
 
     async def _drain_suspects(self) -> None:
         """Ask the cluster to drain suspect GPUs."""
-        if failed := self.suspects.to_compare():
+        if failed := self.suspects.failures_to_check():
             blamed = await self._context.read(partial(devices_to_blame, peer=self._context.peer, failed=failed))
             self.suspects.blame(blamed)
-        if not self.suspects.doubts:
+        if not self.suspects.suspicions:
             return
         duration_ms = self._context.timing.gpu_suspect_ms
         drains = [
             DrainGpu(self._context.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else duration_ms)
-            for uuid, doubt in self.suspects.doubts.items()
+            for uuid, doubt in self.suspects.suspicions.items()
         ]
         await self._context.propose(drains)
         for drain in drains:

@@ -18,15 +18,15 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 
 #: Minimum feature level at which nodes report which programs they can run.
-TOLD_LEVEL = 3
+PROGRAM_STATUS_LEVEL = 3
 #: Initial and maximum delay before a failed template or code version is retried.
-PAUSE_S, LONGEST_PAUSE_S = 60.0, 14_400.0
+INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 60.0, 14_400.0
 #: Maximum length of a reported reason.
 MAX_CHARS = 500
 
 
 @dataclass(slots=True)
-class Lack:
+class ProgramFailure:
     """The reason why a template or code version cannot run on this node, and when to retry it."""
 
     why: str
@@ -44,10 +44,10 @@ class NodePrograms:
     """
 
     def __init__(self, tell: Callable[[], None] = lambda: None) -> None:
-        self._tell = tell
+        self._notify = tell
         #: Failures by template name or version digest. An entry is kept after `until_s`, because it holds the failure
         #: count.
-        self._lacks: dict[str, Lack] = {}
+        self._program_failures: dict[str, ProgramFailure] = {}
         #: For each version that could not be fetched, by digest: the nodes that were known to store it.
         self._failed_sources: dict[str, set[str]] = {}
 
@@ -62,13 +62,13 @@ class NodePrograms:
         lasting: bool = False,
     ) -> None:
         """Record that a template or version cannot run here. With `lasting`, wait until `look` detects a change."""
-        previous = self._lacks.get(name)
+        previous = self._program_failures.get(name)
         if previous is not None and now_s < previous.until_s:
             return  # Concurrent jobs that fail for the same reason count as one failure.
         failure_count = previous.times + 1 if previous is not None else 0
-        until_s = math.inf if lasting else now_s + min(PAUSE_S * 2**failure_count, LONGEST_PAUSE_S)
-        self._lacks[name] = Lack(why[:MAX_CHARS], template, paths, failure_count, until_s)
-        self._tell()
+        until_s = math.inf if lasting else now_s + min(INITIAL_RETRY_DELAY_S * 2**failure_count, MAX_RETRY_DELAY_S)
+        self._program_failures[name] = ProgramFailure(why[:MAX_CHARS], template, paths, failure_count, until_s)
+        self._notify()
 
     def not_fetched(self, packed: ResolvedInput) -> None:
         """Record that a code version could not be fetched from any of its sources."""
@@ -80,18 +80,20 @@ class NodePrograms:
             current_sources = self._failed_sources[digest] = _sources(queries.resolve(state, "", digest))
             if current_sources - previous_sources:
                 del self._failed_sources[digest]
-                self._lacks.pop(digest, None)
+                self._program_failures.pop(digest, None)
 
     def told(self, now_s: float) -> dict[str, str]:
         """Return the failure reason of each template and code version that currently cannot run on this node."""
-        return {name: failure.why for name, failure in sorted(self._lacks.items()) if now_s < failure.until_s}
+        return {
+            name: failure.why for name, failure in sorted(self._program_failures.items()) if now_s < failure.until_s
+        }
 
     def look(self, templates: Mapping[str, Template]) -> None:
         """Clear failures whose missing path now exists or whose template has changed. Blocking and thread-safe."""
-        for name, failure in list(self._lacks.items()):
+        for name, failure in list(self._program_failures.items()):
             changed = failure.template is not None and templates.get(name) != failure.template
             if changed or any(map(os.path.exists, failure.paths)):
-                self._lacks.pop(name, None)
+                self._program_failures.pop(name, None)
 
 
 def _sources(packed: ResolvedInput) -> set[str]:

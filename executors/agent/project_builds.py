@@ -41,13 +41,13 @@ from statemachine.settings.projects import ProjectVersion
 log = logging.getLogger(__name__)
 
 #: Timeout for one build.
-BUILD_S = 3_600.0
+BUILD_TIMEOUT_S = 3_600.0
 #: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
 LEASE_S, RENEW_S = 120.0, 10.0
-GONE = ".gone"
+DELETED_SUFFIX = ".gone"
 
 
-class Ready(Struct, frozen=True):
+class ReadyMarker(Struct, frozen=True):
     """The contents of the `ready` file, which marks a completed build."""
 
     digest: str
@@ -76,10 +76,10 @@ class ProjectBuilds:
         self._boot_id = boot_id
         self._disk_floor = disk_floor
         self._in_use = in_use
-        self._alone = asyncio.Lock()
-        self._making: dict[str, asyncio.Task[Path]] = {}
+        self._build_lock = asyncio.Lock()
+        self._build_tasks: dict[str, asyncio.Task[Path]] = {}
         #: Completed builds, by directory name.
-        self._ready: dict[str, Ready] = {}
+        self._ready: dict[str, ReadyMarker] = {}
 
     @property
     def ready(self) -> set[str]:
@@ -95,7 +95,7 @@ class ProjectBuilds:
         process_control.private_dir(self._root)
         for path in self._root.glob("*/ready"):
             with contextlib.suppress(OSError, msgspec.MsgspecError):
-                self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=Ready)
+                self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=ReadyMarker)
 
     async def tree(self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
@@ -104,16 +104,16 @@ class ProjectBuilds:
         `fetch`.
         """
         name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
-        build_task = self._making.get(name)
+        build_task = self._build_tasks.get(name)
         if build_task is None:
-            build_task = self._making[name] = asyncio.create_task(
+            build_task = self._build_tasks[name] = asyncio.create_task(
                 self._tree(name, version, fetch), name=f"build of {name}"
             )
             build_task.add_done_callback(partial(self._made, name))
         return await asyncio.shield(build_task)
 
     def _made(self, name: str, build_task: asyncio.Task[Path]) -> None:
-        del self._making[name]
+        del self._build_tasks[name]
         if not build_task.cancelled() and (error := build_task.exception()) is not None:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
@@ -122,7 +122,7 @@ class ProjectBuilds:
         if name not in self._ready or not await on_thread(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
             await fetch()  # Download while other versions are being built.
-            async with self._alone:
+            async with self._build_lock:
                 packed = await fetch()  # The archive may have been evicted in the meantime.
                 await on_thread(self._disk, self._clear, folder)
                 try:
@@ -150,12 +150,14 @@ class ProjectBuilds:
             grace_s=5.0,
         )
         await on_thread(self._disk, build_dir.mkdir, mode=0o700)
-        deadline_s, abort_reason = clock.boot_s() + BUILD_S, ""
+        deadline_s, abort_reason = clock.boot_s() + BUILD_TIMEOUT_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
         process = await on_thread(self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id)
         exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
-            while not exit_task.done() and not (abort_reason := await on_thread(self._disk, self._why_not, deadline_s)):
+            while not exit_task.done() and not (
+                abort_reason := await on_thread(self._disk, self._abort_reason, deadline_s)
+            ):
                 await on_thread(self._disk, shim_client.renew, build_dir, clock.boot_s() + LEASE_S)
                 await asyncio.wait([exit_task], timeout=RENEW_S)
         finally:
@@ -169,10 +171,10 @@ class ProjectBuilds:
             stderr = await on_thread(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
             raise BuildFailed(stderr.strip() or "the build was killed")
 
-    def _why_not(self, deadline_s: float) -> str:
+    def _abort_reason(self, deadline_s: float) -> str:
         """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
         if self._clock.boot_s() >= deadline_s:
-            return f"timed out after {BUILD_S / 60:.0f} min"
+            return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
         usage = shutil.disk_usage(self._root)
         return self._disk_floor.shortage(usage.free, usage.total)
 
@@ -190,12 +192,14 @@ class ProjectBuilds:
         to_delete, in_use, cutoff_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
         for path in [*self._root.iterdir()] if self._root.exists() else []:
             build = self._ready.get(path.name)
-            if path.name in self._making or (build is not None and build.digest in in_use):
+            if path.name in self._build_tasks or (build is not None and build.digest in in_use):
                 continue
             with contextlib.suppress(OSError):
                 if (path / "ready" if build else path).stat().st_mtime <= cutoff_s:
                     # Rename immediately, so that a job that arrives during the deletion rebuilds the version.
-                    to_delete.append(path if path.suffix == GONE else path.rename(path.with_suffix(GONE)))
+                    to_delete.append(
+                        path if path.suffix == DELETED_SUFFIX else path.rename(path.with_suffix(DELETED_SUFFIX))
+                    )
                     self._ready.pop(path.name, None)
         for path in to_delete:
             await on_thread(self._disk, self._clear, path)
@@ -203,18 +207,18 @@ class ProjectBuilds:
 
     async def close(self) -> None:
         """Cancel all builds in progress."""
-        build_tasks = list(self._making.values())
+        build_tasks = list(self._build_tasks.values())
         for task in build_tasks:
             task.cancel()
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _finish(folder: Path, version: ProjectVersion) -> Ready:
+def _finish(folder: Path, version: ProjectVersion) -> ReadyMarker:
     """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):
         raise BuildFailed(f"the build did not create the executable {version.python}")
     sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(tree) for name in names)
-    marker = Ready(version.digest, sum(sizes))
+    marker = ReadyMarker(version.digest, sum(sizes))
     write_atomically(folder / "ready", msgspec.json.encode(marker))
     return marker

@@ -129,7 +129,7 @@ def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacit
     """
     assigned = {(job.job, job.fence): job for job in desired}
     local = {(job.job, job.fence): job for job in actual}
-    actions = [action for key, job in local.items() for action in _for_local(job, assigned.get(key), now)]
+    actions = [action for key, job in local.items() for action in _plan_local_job(job, assigned.get(key), now)]
     unfinished = [job for job in actual if job.phase not in (Phase.ENDED, Phase.REPORTED)]
     # The cluster may let jobs share a GPU, but a job that is finishing must free the GPU before another job starts.
     busy_gpus = set(capacity.unsettled_gpus)
@@ -172,7 +172,7 @@ def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacit
     return actions
 
 
-def _for_local(local: LocalJob, assigned: Job | None, now: float) -> list[Action]:
+def _plan_local_job(local: LocalJob, assigned: Job | None, now: float) -> list[Action]:
     def act(kind: ActionKind, reason: str) -> list[Action]:
         return [Action(kind, local.job, local.fence, reason)]
 
@@ -225,7 +225,7 @@ class AgentView:
     drained_gpus: frozenset[str] = frozenset()
 
 
-def view_of(state: State, peer: str) -> AgentView:
+def read_agent_view(state: State, peer: str) -> AgentView:
     """Return a node's view of the cluster state. This query blocks log application, so it must be short and pure."""
     node = state.peers.get(peer)
     if node is None:
@@ -261,7 +261,7 @@ class StartLimits:
         limit_s = max(STALE_VIEW_S, 3 * context.timing.heartbeat_ms / 1000)
         if context.clock.boot_s() - self._seen_s > limit_s:
             return STALE_VIEW
-        return context.replica.status().why_unfit[:MAX_REASON_CHARS]
+        return context.replica.status().unschedulable_reason[:MAX_REASON_CHARS]
 
     def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentView) -> Capacity:
         """Return the start limits for one pass. `unsettled` lists the GPUs whose memory has not been freed yet."""
@@ -273,7 +273,7 @@ class StartLimits:
         wait_reason = ""
         if self.leaving:
             wait_reason = "the node is stopping"
-        elif now - context.heard_s > 2 * context.timing.heartbeat_ms / 1000:
+        elif now - context.last_heartbeat_s > 2 * context.timing.heartbeat_ms / 1000:
             wait_reason = "no heartbeat has been acknowledged recently"
         return Capacity(
             processes=max_processes,

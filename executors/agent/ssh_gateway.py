@@ -30,8 +30,8 @@ from executors.agent.heartbeat_sender import AgentRefused, SendHeartbeat
 from executors.agent.reconcile import Phase
 from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
-from executors.drivers.ssh.address import address_of
-from executors.drivers.ssh.connection import LOOK_S as HOST_LOOK_S
+from executors.drivers.ssh.address import host_address
+from executors.drivers.ssh.connection import POLL_INTERVAL_S as HOST_LOOK_S
 from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
@@ -48,17 +48,17 @@ from statemachine.settings import Host
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 2.0
+POLL_INTERVAL_S = 2.0
 #: Minimum interval between two reads of the host settings.
-SHORTEST_PAUSE_S = 0.25
+MIN_POLL_INTERVAL_S = 0.25
 #: Maximum number of concurrent SSH connection attempts.
-CONNECTING = 8
+MAX_CONCURRENT_CONNECTS = 8
 #: Delay before a failed agent is replaced.
 RETRY_S = 5.0
 #: Time allowed for stopping a host's jobs, in addition to their grace period.
-STOP_S = 15.0
+STOP_MARGIN_S = 15.0
 #: Phases in which a job process is running or may still start.
-BEGUN = (Phase.PREPARING, Phase.RUNNING, Phase.STOPPING, Phase.WAITING)
+ACTIVE_PHASES = (Phase.PREPARING, Phase.RUNNING, Phase.STOPPING, Phase.WAITING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,13 +115,13 @@ class Gateway:
         self._keys = keys
         self._cluster_id = cluster_id
         self.hosts: dict[str, GatewayHost] = {}
-        self._look_s = look_s
+        self._poll_interval_s = look_s
 
     async def run(self) -> None:
         """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
         if self._keys.known_hosts is not None:
             with contextlib.suppress(OSError):  # The error is reported when a host is connected.
-                for warning in known_hosts.complaints(self._keys.known_hosts):
+                for warning in known_hosts.skipped_line_warnings(self._keys.known_hosts):
                     log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
             limits = self._shared(disk)
@@ -131,10 +131,10 @@ class Gateway:
                         try:
                             read_result = await self._replica.read(lambda state: state.hosts_of(self._node))
                             await self._follow(read_result.value, limits)
-                            await self._replica.wait_for(read_result.index + 1, LOOK_S)
+                            await self._replica.wait_for(read_result.index + 1, POLL_INTERVAL_S)
                         except ReplicaError as error:
                             log.info("event=hosts_wait error=%s", error)
-                    await asyncio.sleep(SHORTEST_PAUSE_S)
+                    await asyncio.sleep(MIN_POLL_INTERVAL_S)
             finally:
                 await self._end(list(self.hosts))
 
@@ -142,13 +142,13 @@ class Gateway:
         return SshLimits(
             clock=host.HostClock(),
             disk=disk,
-            connecting=asyncio.Semaphore(CONNECTING),
+            connecting=asyncio.Semaphore(MAX_CONCURRENT_CONNECTS),
             transfers=asyncio.Semaphore(self._keys.transfers),
             backoff=PeerBackoff(time.monotonic, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
-            room=self._room,
+            room=self._remaining_job_slots,
             checkpoints_kept_s=self._options.checkpoints_kept_s,
-            look_s=self._look_s,
+            poll_interval_s=self._poll_interval_s,
         )
 
     async def stop(self) -> None:
@@ -203,21 +203,23 @@ class Gateway:
             return False
         grace_s = max((runner.grace_s for runner in agent.runners.values()), default=0.0)
         try:
-            async with asyncio.timeout(grace_s + STOP_S):
+            async with asyncio.timeout(grace_s + STOP_MARGIN_S):
                 await agent.stop(stop_jobs=driver.is_reachable())
         except TimeoutError:
             log.error(
                 "event=jobs_not_stopped host=%s detail=%s", driver.name, "the jobs will stop when their leases expire"
             )
             return False
-        return not any(runner.phase in BEGUN for runner in agent.runners.values())
+        return not any(runner.phase in ACTIVE_PHASES for runner in agent.runners.values())
 
-    def _room(self) -> int:
+    def _remaining_job_slots(self) -> int:
         """Return how many more jobs may start across all hosts."""
         if not self._keys.jobs:
             return 1_000_000
         agents = [entry.agent for entry in self.hosts.values() if entry.agent is not None]
-        return self._keys.jobs - sum(runner.phase in BEGUN for agent in agents for runner in agent.runners.values())
+        return self._keys.jobs - sum(
+            runner.phase in ACTIVE_PHASES for agent in agents for runner in agent.runners.values()
+        )
 
     # --- Per-host agents ---
 
@@ -286,7 +288,7 @@ class Gateway:
     def _target(self, name: str, setting: Host) -> SshTarget:
         """Return the connection parameters of a host. Raises HostUnreachable if its address is invalid."""
         try:
-            address, port = address_of(setting)
+            address, port = host_address(setting)
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
         config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory

@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
-from executors.storage.disk_errors import is_damage, trouble_with
+from executors.storage.disk_errors import diagnose_error, is_corruption
 
 SCHEMA = 1
 
@@ -37,7 +37,7 @@ create table if not exists attempt (
 );
 """
 #: Columns that are missing from the databases of earlier releases.
-_LATER = {
+_ADDED_COLUMNS = {
     "restarts": "integer not null default 0",
     "due_s": "real not null default 0",
     "failure": "blob not null default x''",
@@ -87,7 +87,7 @@ class StateDb:
             self._db.execute("pragma fullfsync=on")  # On macOS, a power failure can otherwise corrupt the file.
             self._db.executescript(_TABLES)
             existing_columns = {row[1] for row in self._db.execute("pragma table_info(attempt)")}
-            for name, definition in _LATER.items():
+            for name, definition in _ADDED_COLUMNS.items():
                 if name not in existing_columns:
                     self._db.execute(f"alter table attempt add column {name} {definition}")
         except (sqlite3.Error, OSError) as error:
@@ -110,7 +110,7 @@ class StateDb:
         """The highest Raft log index that the agent has acted on."""
         return self._meta("index")
 
-    def acted_on(self, index: int) -> None:
+    def record_index(self, index: int) -> None:
         self._write(
             "insert into meta values ('index', ?) on conflict (name) do update set value = max(value, excluded.value)",
             index,
@@ -122,7 +122,7 @@ class StateDb:
         rows = self._read("select value from meta where name = 'cluster'")
         return str(rows[0][0]) if rows else ""
 
-    def belong_to(self, cluster_id: str) -> None:
+    def set_cluster(self, cluster_id: str) -> None:
         """Record the node's cluster. If the cluster has changed, reset the cluster-specific log index."""
         if self.cluster_id != cluster_id:
             self._write("insert or replace into meta values ('cluster', ?)", cluster_id)
@@ -134,7 +134,9 @@ class StateDb:
         self._write("insert or replace into meta values ('incarnation', ?)", incarnation)
         return incarnation
 
-    def intend(self, job: str, fence: int, assignment: bytes, folder: str, boot_id: str, at_s: float) -> None:
+    def record_start_intent(
+        self, job: str, fence: int, assignment: bytes, folder: str, boot_id: str, at_s: float
+    ) -> None:
         """Record a job before it starts, so that the next node process can find its processes if this one dies.
 
         A restart preserves the time of the first start and the last failure.
@@ -200,10 +202,10 @@ class StateDb:
                 self._give_up("written", error)
 
     def _give_up(self, operation: str, error: sqlite3.Error | OSError) -> NoReturn:
-        if is_damage(error):
+        if is_corruption(error):
             raise StateDbError(
                 f"the state database {self._path} cannot be {operation}: {error}; "
                 "move the file away and restart the node"
             ) from error
-        cause = trouble_with(self._path, error)
+        cause = diagnose_error(self._path, error)
         raise StateDbError(f"the state database {self._path} cannot be {operation}: {cause}") from cause

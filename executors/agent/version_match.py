@@ -33,7 +33,7 @@ IDLE_S = 3_600.0
 Ask = Callable[[str, Sequence[str]], Turn]
 
 
-class NotPlayed(Exception):  # noqa: N818 - an answer
+class MatchError(Exception):
     """The match cannot continue. The message gives the reason."""
 
 
@@ -72,7 +72,7 @@ def opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tu
                 used_openings.add(tuple(moves))
                 return tuple(moves)
             moves.append(random.choice(legal_moves))
-    raise NotPlayed(f"cannot find another unused opening (openings used: {len(used_openings)}); play fewer games")
+    raise MatchError(f"cannot find another unused opening (openings used: {len(used_openings)}); play fewer games")
 
 
 def play_out(ask: Ask, seats: str, moves: Sequence[str]) -> str:
@@ -85,7 +85,7 @@ def play_out(ask: Ask, seats: str, moves: Sequence[str]) -> str:
         if not turn.moves:
             if len(turn.value) != len(seats):
                 reason = f"the final position must give the result as a `value` for each of the {len(seats)} players"
-                raise NotPlayed(f"player {seats[next_player]} cannot play: {reason}")
+                raise MatchError(f"player {seats[next_player]} cannot play: {reason}")
             winners = [seat for seat, value in zip(seats, turn.value, strict=True) if value == max(turn.value)]
             return winners[0] if len(winners) == 1 else ""
         history.append(turn.choice)
@@ -93,7 +93,7 @@ def play_out(ask: Ask, seats: str, moves: Sequence[str]) -> str:
     return ""
 
 
-def result_of(groups: Sequence[Sequence[str]], seats: Sequence[str]) -> dict[str, object]:
+def build_match_result(groups: Sequence[Sequence[str]], seats: Sequence[str]) -> dict[str, object]:
     """Build an evaluation result from the winners of each group, which are listed in the order of `seats`."""
     outcomes_by_seat_count: dict[int, Counter[str]] = {}
     for winners in groups:
@@ -123,7 +123,7 @@ def _ask(programs: Mapping[str, GameProgram], side: str, moves: Sequence[str]) -
     try:
         return programs[side].turn(moves)
     except (BadMove, NoTurn) as error:
-        raise NotPlayed(f"player {side} cannot play: {error}") from error
+        raise MatchError(f"player {side} cannot play: {error}") from error
 
 
 def main(arguments: Sequence[str], folder: Path) -> None:
@@ -147,7 +147,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
             try:
                 programs[name] = GameProgram(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
             except NoTurn as error:
-                raise NotPlayed(f"player {name} cannot play: {error}") from error
+                raise MatchError(f"player {name} cannot play: {error}") from error
         ask = partial(_ask, programs)
         while len(groups) < options.groups:
             opening_moves = opening(ask, random, used_openings)
@@ -155,7 +155,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
             print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
     except Stopped:
         if not groups:
-            raise NotPlayed(
+            raise MatchError(
                 "the match was stopped before its first group of games finished, so it has no result"
             ) from None
     finally:
@@ -164,7 +164,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
         for program in programs.values():
             program.wait()
     stopped = {"stopped": True} if len(groups) < options.groups else {}
-    write_atomically(folder / "result.json", msgspec.json.encode({**result_of(groups, seats), **stopped}))
+    write_atomically(folder / "result.json", msgspec.json.encode({**build_match_result(groups, seats), **stopped}))
 
 
 def _stop(number: int, frame: object) -> None:
@@ -176,5 +176,5 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, _stop)
     try:
         main(sys.argv[1:], Path(os.environ["RINGRIFT_JOB_DIR"]))
-    except NotPlayed as error:
+    except MatchError as error:
         sys.exit(str(error))

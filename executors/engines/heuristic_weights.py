@@ -19,10 +19,10 @@ from statemachine.types import Dimension
 PROFILE = "best"
 #: Name of the file that a weight search produces, and of the parameter that contains its text.
 FILE = "weights.json"
-MOST = 1_000_000
+MAX_ABS_WEIGHT = 1_000_000
 #: Heuristic features and their search ranges for each known program, keyed by the suffix of the argument that
 #: identifies the program. `start` is the heuristic's default weight.
-KNOWN: Mapping[str, tuple[Dimension, ...]] = {
+SEARCH_SPACES: Mapping[str, tuple[Dimension, ...]] = {
     "executors.workloads.evaluation": (
         Dimension("centre", "0", "4", start="1"),
         Dimension("build", "0", "3", start="0"),
@@ -48,9 +48,9 @@ class _File(Struct):
 _decode = msgspec.json.Decoder(_File).decode
 
 
-def known(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
+def search_space(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
     """Return the heuristic's search space for a command line, or an empty tuple if the program is unknown."""
-    return next((space for suffix, space in KNOWN.items() if any(text.endswith(suffix) for text in argv)), ())
+    return next((space for suffix, space in SEARCH_SPACES.items() if any(text.endswith(suffix) for text in argv)), ())
 
 
 def encode(weights: Mapping[str, str]) -> str:
@@ -65,6 +65,6 @@ def decode(text: bytes | str) -> dict[str, float]:
         weights = _decode(text).profiles[PROFILE].weights
     except (*UNDECODABLE, KeyError) as error:
         raise ValueError(f"no valid weights: {error}") from error
-    if out_of_range := [name for name, value in weights.items() if not abs(value) <= MOST]:
-        raise ValueError(f"an out-of-range weight {out_of_range[0]!r} (expected {-MOST} to {MOST})")
+    if out_of_range := [name for name, value in weights.items() if not abs(value) <= MAX_ABS_WEIGHT]:
+        raise ValueError(f"an out-of-range weight {out_of_range[0]!r} (expected {-MAX_ABS_WEIGHT} to {MAX_ABS_WEIGHT})")
     return weights

@@ -20,9 +20,9 @@ ENGINES = (
     *("nn-descent", "nn-minimax", "mixed", "diverse"),
 )
 #: The bundled job template that supports every engine.
-EVERY_ENGINE = "engine-selfplay"
+ALL_ENGINES_TEMPLATE = "engine-selfplay"
 #: Alternative spellings that scripts and users use for the engines.
-_OTHER_NAMES = {
+_ALIASES = {
     "gumbel": "gumbel-mcts",
     **{f"{name}-only": name for name in ("random", "heuristic", "maxn", "brs", "mcts", "gumbel-mcts")},
 }
@@ -41,7 +41,7 @@ class Program(Struct, frozen=True):
 
     def word(self, engine: str) -> str | None:
         """Return the program's name for an engine, or None if the program does not support it."""
-        return engine if engine in self.words else self.engines.get(name_of(engine))
+        return engine if engine in self.words else self.engines.get(canonical_name(engine))
 
 
 _GUMBEL = Program({"gumbel-mcts": "gumbel-mcts"})
@@ -69,33 +69,37 @@ PROGRAMS: Mapping[str, Program] = {
 }
 
 
-def name_of(engine: str) -> str:
+def canonical_name(engine: str) -> str:
     """Return the canonical name for any spelling of an engine. Unknown names are returned unchanged."""
     normalized = engine.strip().lower().replace("_", "-")
-    name = _OTHER_NAMES.get(normalized, normalized)
+    name = _ALIASES.get(normalized, normalized)
     return name if name in ENGINES else engine
 
 
 @lru_cache(1024)
-def program_of(argv: tuple[str, ...]) -> Program | None:
+def find_program(argv: tuple[str, ...]) -> Program | None:
     """Return the known program that a command line runs, or None."""
     return next((program for suffix, program in PROGRAMS.items() if any(text.endswith(suffix) for text in argv)), None)
 
 
-def unplayed(argv: tuple[str, ...], engine: str, players: Callable[[str], Iterable[str]] = lambda _: ()) -> str:
+def unsupported_engine_error(
+    argv: tuple[str, ...], engine: str, players: Callable[[str], Iterable[str]] = lambda _: ()
+) -> str:
     """Return an error message if the program does not support `engine`, with the templates that do.
 
     Return an empty string if the engine is supported or the program is unknown. `players` returns the templates that
     support a given engine.
     """
-    program = program_of(argv)
+    program = find_program(argv)
     if program is None or not engine or program.word(engine) is not None:
         return ""
-    name = name_of(engine)
+    name = canonical_name(engine)
     if name not in ENGINES:
         return f"unknown engine {engine!r}{known_names(engine, ENGINES)}"
     alternatives = " or ".join(map(repr, players(name)))
-    alternatives = alternatives or f"the bundled template {EVERY_ENGINE!r} (installed by ringrift-node workload adopt)"
+    alternatives = (
+        alternatives or f"the bundled template {ALL_ENGINES_TEMPLATE!r} (installed by ringrift-node workload adopt)"
+    )
     return (
         f"the program does not support the engine {name} (supported: {', '.join(program.engines)}); use {alternatives}"
     )
@@ -106,23 +110,23 @@ def rank(program: Program) -> int:
     return [*PROGRAMS.values()].index(program)
 
 
-def told(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
+def translate_engine_param(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
     """Return the parameters with the engine name translated to the program's spelling."""
-    program = program_of(argv)
+    program = find_program(argv)
     word = program.word(params["engine"]) if program is not None and "engine" in params else None
     return params if word is None else {**params, "engine": word}
 
 
-def played(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
+def effective_engine(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Return the canonical name of the engine that a program uses with these parameters, or "" if it is unknown."""
-    program = program_of(argv)
+    program = find_program(argv)
     if "engine" in params:
-        return name_of(params["engine"])
+        return canonical_name(params["engine"])
     return next(iter(program.engines)) if program is not None and len(program.engines) == 1 else ""
 
 
-def weighing(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
+def weight_arguments(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
     """Return the arguments that pass heuristic weights to a program, or an empty tuple if it does not use them."""
-    program = program_of(argv)
-    uses_heuristic = played(argv, params) in ("heuristic", "mixed", "diverse")
+    program = find_program(argv)
+    uses_heuristic = effective_engine(argv, params) in ("heuristic", "mixed", "diverse")
     return program.weights if program is not None and uses_heuristic else ()

@@ -11,7 +11,7 @@ ENGINES: dict[str, tuple[str, float, float]] = {
 }
 
 
-def read_engine(text: str) -> tuple[str, dict[str, float]]:
+def parse_engine(text: str) -> tuple[str, dict[str, float]]:
     """Parse `gumbel-mcts` or `gumbel-mcts:64` into an engine name and its arguments. Raises ValueError."""
     name, colon, number = text.partition(":")
     if name not in ENGINES:

@@ -35,7 +35,7 @@ class Turn(Position, frozen=True, omit_defaults=True):
     choice: str = ""
 
 
-class _Answer(Struct):
+class _ErrorResponse(Struct):
     """The field that distinguishes an error response from a position."""
 
     error: Annotated[str, Meta(max_length=2_000)] = ""
@@ -49,11 +49,11 @@ class NoTurn(Exception):  # noqa: N818 - an answer
     """The `[play]` command gave no valid response. The message gives the reason."""
 
 
-_refusal = msgspec.json.Decoder(_Answer).decode
-_turn = msgspec.json.Decoder(Turn).decode
+_decode_error = msgspec.json.Decoder(_ErrorResponse).decode
+_decode_turn = msgspec.json.Decoder(Turn).decode
 
 
-def question(moves: Sequence[str]) -> bytes:
+def encode_request(moves: Sequence[str]) -> bytes:
     """Encode the request for the position after `moves`."""
     return msgspec.json.encode({"moves": moves}) + b"\n"
 
@@ -61,9 +61,9 @@ def question(moves: Sequence[str]) -> bytes:
 def read(line: bytes) -> Turn:
     """Parse a response line. Raises BadMove and NoTurn."""
     try:
-        if move_error := _refusal(line).error:
+        if move_error := _decode_error(line).error:
             raise BadMove(move_error)
-        turn = _turn(line)
+        turn = _decode_turn(line)
     except UNDECODABLE as error:
         excerpt = line[:80].decode("utf-8", "replace").strip()
         raise NoTurn(f"the program's response is not a valid position: {error}: {excerpt}") from None

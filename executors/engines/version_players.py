@@ -12,7 +12,7 @@ from statemachine.types import Needs
 
 ENGINE = "version:"
 #: Number of hex digits of the version's digest in a player name.
-DIGITS = 12
+DIGEST_PREFIX_LENGTH = 12
 #: The job template for matches between code versions.
 TEMPLATE = "version-match"
 #: Groups of games per evaluation job. The number is small because a `[play]` command searches one position at a time.
@@ -21,10 +21,10 @@ GROUPS = 5
 
 def player(model: str, version: str) -> str:
     """Return the player name for a model that is run by the code version with the given digest."""
-    return f"{model}@{ENGINE}{version[:DIGITS]}"
+    return f"{model}@{ENGINE}{version[:DIGEST_PREFIX_LENGTH]}"
 
 
-def version_of(participant: str) -> str:
+def version_prefix(participant: str) -> str:
     """Return the digest prefix of a participant's code version, or "" if it does not specify a version."""
     engine = participant.partition("@")[2] if model_of(participant) else ""
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""

@@ -20,7 +20,7 @@ import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from executors.game_records.duplicates import quoted
+from executors.game_records.duplicates import quote_identifier
 
 CHUNK_BYTES = 1024 * 1024
 MAX_JSON_BYTES = 1024 * 1024
@@ -55,7 +55,7 @@ def count_lines(path: Path) -> int:
     return total
 
 
-def cut_torn_line(path: Path) -> None:
+def truncate_partial_line(path: Path) -> None:
     """Remove an incomplete last line, such as one left by a killed process."""
     with path.open("rb+") as file:
         offset = size = file.seek(0, 2)
@@ -75,12 +75,12 @@ def count_rows(path: Path, spec: str) -> int:
     """Count the rows of a table, after merging any write-ahead log that a killed process left behind."""
     table, _, condition = spec.partition(":")
     column, _, value = condition.partition("=")
-    where_clause = f" WHERE CAST({quoted(column)} AS TEXT) = ?" if column else ""
+    where_clause = f" WHERE CAST({quote_identifier(column)} AS TEXT) = ?" if column else ""
     try:
         with contextlib.closing(sqlite3.connect(path, timeout=5.0)) as database:
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             database.execute("PRAGMA journal_mode=DELETE")
-            query = f"SELECT count(*) FROM {quoted(table)}{where_clause}"  # noqa: S608 - names are quoted
+            query = f"SELECT count(*) FROM {quote_identifier(table)}{where_clause}"  # noqa: S608 - names are quoted
             (row_count,) = database.execute(query, (value,) if column else ()).fetchone()
     except sqlite3.Error as error:
         raise Uncountable(f"SQLite error: {error}") from error

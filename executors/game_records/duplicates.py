@@ -29,11 +29,11 @@ _VOLATILE = re.compile(r"^(?i:id)$|_id$|Id$|(?i:uuid|time)|^date|_at$|At$|_ms$|M
 _TOO_DEEP = "the JSON is nested too deeply"
 
 
-def games_of(path: Path, moves_location: str) -> Iterator[bytes]:
+def game_digests(path: Path, moves_location: str) -> Iterator[bytes]:
     """Yield a digest of each game's moves in a file. Raises OSError, ValueError, KeyError and sqlite3.Error."""
     if ":" in moves_location:
         with contextlib.closing(sqlite3.connect(path, timeout=5.0)) as database:
-            yield from in_database(database, moves_location)
+            yield from database_game_digests(database, moves_location)
         return
     with path.open("rb") as file:
         for line in file:
@@ -45,26 +45,26 @@ def games_of(path: Path, moves_location: str) -> Iterator[bytes]:
                 yield digest(game[moves_location])
 
 
-def in_database(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
+def database_game_digests(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
     """Yield a digest of each game's moves in a database. If given, the subquery selects the game IDs to include."""
-    table, game, move = map(quoted, moves_location.split(":"))
+    table, game, move = map(quote_identifier, moves_location.split(":"))
     where_clause = f"WHERE {game} IN ({game_query})" if game_query else ""
     rows = database.execute(f"SELECT {game}, {move} FROM {table} {where_clause} ORDER BY {game}, rowid")  # noqa: S608 - quoted
     for _, moves in groupby(rows, key=lambda row: row[0]):
         texts = [text for _, text in moves]
         try:
-            game_digest = digest([_loaded(text) for text in texts])
+            game_digest = digest([_parse_json_or_keep(text) for text in texts])
         except ValueError:
             game_digest = digest(texts)  # Hash the raw text, as for moves that are not JSON.
         yield game_digest
 
 
-def quoted(name: str) -> str:
+def quote_identifier(name: str) -> str:
     """Quote a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
-def _loaded(text: Any) -> Any:
+def _parse_json_or_keep(text: Any) -> Any:
     try:
         return json.loads(text)
     except (TypeError, ValueError, RecursionError):
@@ -74,19 +74,21 @@ def _loaded(text: Any) -> Any:
 def digest(moves: Any) -> bytes:
     """Return a digest of a game's moves. Raises ValueError if they are nested too deeply."""
     try:
-        return hashlib.blake2b(json.dumps(_lasting(moves), sort_keys=True).encode(), digest_size=16).digest()
+        return hashlib.blake2b(
+            json.dumps(_strip_volatile_fields(moves), sort_keys=True).encode(), digest_size=16
+        ).digest()
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
 
 
-def _lasting(value: Any) -> Any:
+def _strip_volatile_fields(value: Any) -> Any:
     """Return a copy of a JSON value without ID and timestamp fields."""
     if isinstance(value, dict):
-        return {k: _lasting(v) for k, v in value.items() if not _VOLATILE.search(k)}
-    return [_lasting(element) for element in value] if isinstance(value, list) else value
+        return {k: _strip_volatile_fields(v) for k, v in value.items() if not _VOLATILE.search(k)}
+    return [_strip_volatile_fields(element) for element in value] if isinstance(value, list) else value
 
 
-def played_before(state: State, work: Work, moves: str) -> str:
+def duplicate_games_error(state: State, work: Work, moves: str) -> str:
     """Return an error message if another completed work item produced the same games, or "" otherwise.
 
     The message lists the parameters that differed between the items, because they had no effect on the games.

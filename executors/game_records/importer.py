@@ -22,14 +22,19 @@ from msgspec.structs import replace
 
 from executors.game_records import counting as file_counts
 from executors.game_records import duplicates
-from executors.game_records.duplicates import quoted
-from executors.jobs.templates import board_of
+from executors.game_records.duplicates import quote_identifier
+from executors.jobs.templates import parse_config_key
 from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
 
 #: Reasons for skipping a game. These strings are keys in the CLI's JSON output.
-OTHER, COPIES, EMPTY, BROKEN = "of another config", "copies of others", "without moves", "unreadable"
+SKIP_OTHER_CONFIG, SKIP_DUPLICATE, SKIP_NO_MOVES, SKIP_UNREADABLE = (
+    "of another config",
+    "copies of others",
+    "without moves",
+    "unreadable",
+)
 #: Number of bytes to read from the start of a file to detect its format.
 HEAD_BYTES = 4096
 #: Location of a game's moves in RingRift databases and JSON Lines files.
@@ -40,7 +45,7 @@ class NoGames(Exception):  # noqa: N818 - an answer
     """A file cannot be imported. The message gives the reason and has no final period."""
 
 
-class Unknown(NoGames):
+class UnknownFormat(NoGames):
     """No rule specifies how to count the games in the file."""
 
 
@@ -67,27 +72,29 @@ def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes],
             head = file.read(HEAD_BYTES)
         if not head.strip():
             raise NoGames("the file is empty")
-        kind = _format(head)
+        kind = _detect_format(head)
         rule = _rule(path, kind, rules)
         if kind == "rows":
-            return _database(path, config, rule, seen, folder, logged=head[18] == 2)
+            return _read_database(path, config, rule, seen, folder, logged=head[18] == 2)
         if kind == "lines" and (rule is None or rule.count == "lines"):
-            return _lines(path, config, rule, seen, folder / path.name, text_files.encoding_of(head))
+            return _read_jsonl(path, config, rule, seen, folder / path.name, text_files.encoding_of(head))
         if rule is not None:
             return GameFile(path, file_counts.count(path, rule.count), {})
         if kind == "npz" and (shard_info := shard(path)):
             shard_config, games = shard_info
             return GameFile(
-                path, games if shard_config == config else 0, {} if shard_config == config else {OTHER: games}
+                path,
+                games if shard_config == config else 0,
+                {} if shard_config == config else {SKIP_OTHER_CONFIG: games},
             )
     except (OSError, UnicodeError) as error:
         raise NoGames(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.Uncountable, sqlite3.Error) as error:
         raise NoGames(f"cannot count the games: {error}") from error
-    raise Unknown("no output rule specifies how to count the games in this file")
+    raise UnknownFormat("no output rule specifies how to count the games in this file")
 
 
-def _format(head: bytes) -> str:
+def _detect_format(head: bytes) -> str:
     """Return the count method for the file's format ("rows", "npz" or "lines"), or "" if it is unknown."""
     if head.startswith(b"SQLite format 3\0"):
         return "rows"
@@ -106,21 +113,23 @@ def _rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> OutputRule | No
     return max(candidates, key=fit, default=None)
 
 
-def _wanted(config: str) -> dict[str, str]:
+def _expected_fields(config: str) -> dict[str, str]:
     """Return the field values that identify a config's games in RingRift databases and JSON Lines files."""
-    board = board_of(config)
+    board = parse_config_key(config)
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
 
 
-def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str) -> GameFile:
+def _read_jsonl(
+    path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str
+) -> GameFile:
     """Write the accepted lines to `copy`. If the rule does not locate the moves, lines may have any format."""
-    expected_fields = _wanted(config)
+    expected_fields = _expected_fields(config)
     strict = rule is None or bool(rule.distinct)
     moves_key = rule.distinct if rule else MOVES["lines"]
     games, skipped = 0, Counter[str]()
     with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
         for line in filter(str.strip, source):
-            skip_reason = _why_left_out(_object(line), expected_fields, moves_key, seen, strict=strict)
+            skip_reason = _skip_reason(_parse_object(line), expected_fields, moves_key, seen, strict=strict)
             if skip_reason:
                 skipped[skip_reason] += 1
             else:
@@ -129,7 +138,7 @@ def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], c
     return GameFile(copy, games, skipped)
 
 
-def _object(line: str) -> dict[str, Any] | None:
+def _parse_object(line: str) -> dict[str, Any] | None:
     try:
         value = json.loads(line)
     except (ValueError, RecursionError):
@@ -137,7 +146,7 @@ def _object(line: str) -> dict[str, Any] | None:
     return value if isinstance(value, dict) else None
 
 
-def _why_left_out(
+def _skip_reason(
     game: dict[str, Any] | None,
     expected_fields: Mapping[str, str],
     moves_key: str,
@@ -146,24 +155,24 @@ def _why_left_out(
     strict: bool,
 ) -> str:
     if game is None:
-        return BROKEN if strict else ""
+        return SKIP_UNREADABLE if strict else ""
     if any(str(game.get(name, value)).lower() != value for name, value in expected_fields.items()):
-        return OTHER
+        return SKIP_OTHER_CONFIG
     if not strict:
         return ""
     if not game.get(moves_key):
-        return EMPTY
+        return SKIP_NO_MOVES
     try:
         moves = duplicates.digest(game[moves_key])
     except ValueError:
-        return BROKEN
+        return SKIP_UNREADABLE
     if moves in seen:
-        return COPIES
+        return SKIP_DUPLICATE
     seen.add(moves)
     return ""
 
 
-def _database(
+def _read_database(
     path: Path, config: str, rule: OutputRule | None, seen: set[bytes], folder: Path, *, logged: bool
 ) -> GameFile:
     """Count the games in a database. A database in WAL mode is copied, because its newest games may be in the log."""
@@ -177,37 +186,37 @@ def _database(
         table, _, condition = (rule.count.removeprefix("rows:") if rule else "games").partition(":")
         if table not in tables:
             raise NoGames(f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})")
-        columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quoted(table)})")}
-        conditions = [_is(column, value) for column, _, value in [condition.partition("=")] if column]
-        conditions += [_is(name, value) for name, value in _wanted(config).items() if name in columns]
-        from_clause = f"FROM {quoted(table)} WHERE {' AND '.join(conditions) or 'true'}"
+        columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quote_identifier(table)})")}
+        conditions = [_sql_equals(column, value) for column, _, value in [condition.partition("=")] if column]
+        conditions += [_sql_equals(name, value) for name, value in _expected_fields(config).items() if name in columns]
+        from_clause = f"FROM {quote_identifier(table)} WHERE {' AND '.join(conditions) or 'true'}"
         (total,), (games,) = (
             database.execute(f"SELECT count(*) {clause}").fetchone()
-            for clause in (f"FROM {quoted(table)}", from_clause)
+            for clause in (f"FROM {quote_identifier(table)}", from_clause)
         )
-        skipped = {OTHER: total - games}
+        skipped = {SKIP_OTHER_CONFIG: total - games}
         moves_location = rule.distinct if rule else MOVES["rows"]
         if moves_location and moves_location.partition(":")[0] in tables:
             game = moves_location.split(":")[1]
-            game_query = f"SELECT {quoted(game)} {from_clause}" if game in columns else ""
-            moves = list(duplicates.in_database(database, moves_location, game_query))
+            game_query = f"SELECT {quote_identifier(game)} {from_clause}" if game in columns else ""
+            moves = list(duplicates.database_game_digests(database, moves_location, game_query))
             new_games = {*moves} - seen
-            skipped |= {COPIES: len(moves) - len(new_games), EMPTY: max(games - len(moves), 0)}
+            skipped |= {SKIP_DUPLICATE: len(moves) - len(new_games), SKIP_NO_MOVES: max(games - len(moves), 0)}
             games = len(new_games)
             seen |= new_games
     return GameFile(path, games, {reason: count for reason, count in skipped.items() if count})
 
 
-def _is(column: str, value: str) -> str:
+def _sql_equals(column: str, value: str) -> str:
     text = value.replace("'", "''")
-    return f"CAST({quoted(column)} AS TEXT) = '{text}' COLLATE NOCASE"
+    return f"CAST({quote_identifier(column)} AS TEXT) = '{text}' COLLATE NOCASE"
 
 
 def shard(path: Path) -> tuple[str, int] | None:
     """Return the config and game count of a built-in workload's NPZ shard, or None for any other archive."""
     try:
         with zipfile.ZipFile(path) as archive:
-            config, game = (_values(archive.read(f"{name}.npy")) for name in ("config", "game"))
+            config, game = (_npy_data(archive.read(f"{name}.npy")) for name in ("config", "game"))
     # NotImplementedError means that Python does not support the archive's compression method.
     except (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error):
         return None
@@ -218,12 +227,12 @@ def shard(path: Path) -> tuple[str, int] | None:
     )
 
 
-def _values(array: bytes) -> bytes:
+def _npy_data(array: bytes) -> bytes:
     """Return the data that follows the header of a version 1 NPY file."""
     return array[10 + int.from_bytes(array[8:10], "little") :]
 
 
-def shared(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
+def distribute_game_count(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
     """Distribute a job's remaining games over the game files that have no count, in proportion to their size."""
     uncounted = [output for output in outputs if output.kind == "games" and "games" not in output.counts]
     remaining_games = games - sum(output.counts.get("games", 0) for output in outputs if output.kind == "games")

@@ -21,7 +21,7 @@ from executors.storage.file_copies import remove_tree
 MAX_BYTES = 4 * 1024**3
 MAX_FILES = 10_000
 #: Marker file in a checkpoint directory. It holds the digest of the archive that the directory is based on.
-SAVED = ".saved"
+SAVED_DIGEST_FILE = ".saved"
 ZIP_MAGIC = b"PK\x03\x04"
 
 
@@ -32,7 +32,7 @@ class BadCheckpoint(Exception):  # noqa: N818
 def entries(directory: Path) -> list[Path]:
     """List the regular files and symbolic links in a directory tree, sorted. Links to directories are not followed."""
     paths = (Path(parent, name) for parent, folders, files in os.walk(directory) for name in (*folders, *files))
-    return sorted(path for path in paths if path.name != SAVED and (path.is_symlink() or path.is_file()))
+    return sorted(path for path in paths if path.name != SAVED_DIGEST_FILE and (path.is_symlink() or path.is_file()))
 
 
 def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) -> bool:
@@ -93,7 +93,7 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
     remove_tree(partial)
     partial.mkdir(parents=True)
     try:
-        (partial / SAVED).write_text(digest)
+        (partial / SAVED_DIGEST_FILE).write_text(digest)
         with tarfile.open(packed, "r:") as tar:
             _extract_all(tar, partial.resolve())
         remove_tree(directory)  # Also handles directories that the job made read-only.
@@ -113,7 +113,7 @@ def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
             raise BadCheckpoint(f"the checkpoint has more than {MAX_FILES} files")
         path = Path(member.name)
         if path.is_absolute() or ".." in path.parts or not path.parts:
-            raise _outside(member)
+            raise _invalid_member_error(member)
         target = directory / path
         target.parent.mkdir(parents=True, exist_ok=True)
         if member.issym():
@@ -128,13 +128,13 @@ def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
         target.symlink_to(member.linkname)
     for target, member in symlinks.items():
         if not _is_within(Path(os.path.realpath(target)), directory):
-            raise _outside(member)
+            raise _invalid_member_error(member)
 
 
 def _extract_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -> None:
     source = tar.extractfile(member) if member.isreg() else None
     if source is None:
-        raise _outside(member)
+        raise _invalid_member_error(member)
     with source, target.open("xb") as file:
         shutil.copyfileobj(source, file, 1024 * 1024)
     with contextlib.suppress(OSError, OverflowError):
@@ -142,7 +142,7 @@ def _extract_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -
         os.utime(target, (member.mtime, member.mtime))
 
 
-def _outside(member: tarfile.TarInfo) -> BadCheckpoint:
+def _invalid_member_error(member: tarfile.TarInfo) -> BadCheckpoint:
     return BadCheckpoint(f"the archive member {member.name!r} is not a file inside the checkpoint directory")
 
 
@@ -171,7 +171,7 @@ def truncated_file(directory: Path) -> Path | None:
 def continues_from(directory: Path, digest: str) -> bool:
     """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
-        return (directory / SAVED).read_text() == digest and truncated_file(directory) is None
+        return (directory / SAVED_DIGEST_FILE).read_text() == digest and truncated_file(directory) is None
     except OSError:
         return False
 

@@ -22,12 +22,12 @@ from executors.jobs.checkpoint_archive import BadCheckpoint
 #: Name of the snapshot archive in the job directory.
 SNAPSHOT = "checkpoint-snapshot.tar"
 #: How long the directory must be unchanged before it is copied. This covers the gap between two files of one save.
-QUIET_S = 0.1
+QUIET_PERIOD_S = 0.1
 #: Suffixes of temporary files, which are renamed when they are complete.
-TEMPORARY = (".tmp", ".temp", ".part", ".partial")
+TEMPORARY_SUFFIXES = (".tmp", ".temp", ".part", ".partial")
 #: Suffixes of files that jobs keep open for their entire run.
-LOGS = (".log", ".jsonl", ".csv", ".tsv", ".lock")
-CHANGED = "the directory changed while it was copied; keep logs and other growing files out of checkpoint/"
+LOG_SUFFIXES = (".log", ".jsonl", ".csv", ".tsv", ".lock")
+CHANGED_MESSAGE = "the directory changed while it was copied; keep logs and other growing files out of checkpoint/"
 
 
 class CheckpointSnapshot(NamedTuple):
@@ -48,7 +48,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
         before = fingerprint(directory)
         if before in ("", previous):
             return CheckpointSnapshot(before)
-        time.sleep(QUIET_S)
+        time.sleep(QUIET_PERIOD_S)
         _require_complete(directory)
         _require_unchanged(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
@@ -78,16 +78,16 @@ def fingerprint(directory: Path) -> str:
 
 def _require_unchanged(directory: Path, before: str) -> None:
     if fingerprint(directory) != before:
-        raise BadCheckpoint(CHANGED)
+        raise BadCheckpoint(CHANGED_MESSAGE)
 
 
 def _require_complete(directory: Path) -> None:
     """Raise BadCheckpoint if the job is in the middle of saving a checkpoint."""
     newest = checkpoint_archive.newest_file(directory)
-    if newest is not None and any(part.endswith(TEMPORARY) for part in newest.relative_to(directory).parts):
+    if newest is not None and any(part.endswith(TEMPORARY_SUFFIXES) for part in newest.relative_to(directory).parts):
         raise BadCheckpoint(f"the newest checkpoint file, {newest.relative_to(directory)}, has a temporary name")
     for path in _open_for_writing(directory):
-        if not path.name.endswith(LOGS) and "tfevents" not in path.name:
+        if not path.name.endswith(LOG_SUFFIXES) and "tfevents" not in path.name:
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
     truncated = checkpoint_archive.truncated_file(directory)
     if truncated is not None:
@@ -96,8 +96,8 @@ def _require_complete(directory: Path) -> None:
 
 def _open_for_writing(directory: Path) -> Iterator[Path]:
     """Yield the files in a directory tree that this user's processes have open for writing. Requires /proc."""
-    for process in filter(str.isdecimal, _names("/proc")):
-        for number in _names(f"/proc/{process}/fd"):
+    for process in filter(str.isdecimal, _list_dir("/proc")):
+        for number in _list_dir(f"/proc/{process}/fd"):
             descriptor = Path(f"/proc/{process}/fd/{number}")
             with contextlib.suppress(OSError):
                 name = os.readlink(descriptor)  # noqa: PTH115
@@ -106,7 +106,7 @@ def _open_for_writing(directory: Path) -> Iterator[Path]:
                     yield Path(name)
 
 
-def _names(directory: str) -> list[str]:
+def _list_dir(directory: str) -> list[str]:
     try:
         return os.listdir(directory)  # noqa: PTH208
     except OSError:

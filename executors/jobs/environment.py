@@ -8,7 +8,7 @@ from pathlib import Path
 from statemachine.schema.jobs import Job
 
 #: Variables that limit the thread count of numerical libraries.
-THREADS = (
+THREAD_LIMIT_VARIABLES = (
     "OMP_NUM_THREADS",
     "MKL_NUM_THREADS",
     "OPENBLAS_NUM_THREADS",
@@ -36,7 +36,7 @@ def job_environment(
     """Build a job's environment from `inherited`, then the template's `variables`, then job-specific variables."""
     threads = str(max(job.needs.cpu_slots, 1))
     env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
-    env |= dict.fromkeys(THREADS, threads) | {"PYTHONUNBUFFERED": "1"}
+    env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
     if private:
         env |= private_dirs(job_dir)
     env |= variables

@@ -35,7 +35,7 @@ from urllib.parse import quote
 import msgspec
 
 from executors.jobs import checkpoint_archive, environment, output_patterns, templates
-from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED, BadCheckpoint
+from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED_DIGEST_FILE, BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.process import control as process_control
 from executors.storage.file_copies import link_or_copy_input, remove_tree
@@ -86,7 +86,7 @@ def check_input_name(name: str) -> str:
     return name
 
 
-def _unusable(line: bytes, problem: str) -> str:
+def _invalid_progress_message(line: bytes, problem: str) -> str:
     excerpt = line[:200].decode("utf-8", "replace")
     return f'invalid line {excerpt} in progress.jsonl: {problem}; expected lines like {{"counts": {{"games": 12}}}}'
 
@@ -104,8 +104,8 @@ class JobDir:
         self.path = data_dir / "jobs" / f"{file_name(job)}-{fence}{f'.{restarts}' if restarts else ''}"
         self._checkpoints = data_dir / "checkpoints"
         self.work = work
-        self._read_to = 0
-        self._complained = False
+        self._progress_offset = 0
+        self._problem_reported = False
 
     @property
     def out(self) -> Path:
@@ -136,7 +136,7 @@ class JobDir:
             "work": work.spec,
             "params": work.spec.params,
             "inputs": {i.name: {"digest": i.digest, "path": str(inputs[i.name])} for i in assignment.inputs},
-            "seed": templates.seed_of(job.work),
+            "seed": templates.seed_for_work(job.work),
             "gpus": list(job.gpus),
             "cpu_slots": job.needs.cpu_slots,
         }
@@ -182,20 +182,20 @@ class JobDir:
             try:
                 totals = _decode_progress(line)
             except UNDECODABLE as error:
-                problem = problem or _unusable(line, str(error))
+                problem = problem or _invalid_progress_message(line, str(error))
                 continue
             if totals.counts or totals.total:
                 break
-            problem = problem or _unusable(line, "no counts")
+            problem = problem or _invalid_progress_message(line, "no counts")
         else:
             if source is not None:
                 source_totals = source.poll()
-                self._complain(source.unread)
+                self._report_progress_problem(source.unread)
                 return source_totals
             if not lines:
                 return None
-            totals = Progress({PROGRESS_BYTES: self._read_to})
-        self._complain(problem)
+            totals = Progress({PROGRESS_BYTES: self._progress_offset})
+        self._report_progress_problem(problem)
         return totals
 
     def _new_lines(self) -> list[bytes]:
@@ -203,28 +203,28 @@ class JobDir:
         try:
             with (self.path / "progress.jsonl").open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
-                if size < self._read_to:
-                    self._read_to = 0  # The job truncated the file.
-                start = max(self._read_to, size - PROGRESS_WINDOW_BYTES)
+                if size < self._progress_offset:
+                    self._progress_offset = 0  # The job truncated the file.
+                start = max(self._progress_offset, size - PROGRESS_WINDOW_BYTES)
                 file.seek(start)
                 data = file.read(PROGRESS_WINDOW_BYTES)
         except OSError:
             return []
         end = data.rfind(b"\n") + 1
         if end:
-            self._read_to = start + end
+            self._progress_offset = start + end
         return [line for line in data[:end].splitlines() if line.strip()]
 
-    def _complain(self, problem: str) -> None:
+    def _report_progress_problem(self, problem: str) -> None:
         """Report the first progress parsing problem to the node log and the job's stderr.log."""
-        if self._complained or not problem:
+        if self._problem_reported or not problem:
             return
-        self._complained = True
+        self._problem_reported = True
         log.warning("event=progress_not_used folder=%s error=%s", self.path.name, problem)
         # Jobs on SSH hosts have no local order.json. Their stderr.log is a mirror, which must match the host's file.
         if (self.path / "order.json").exists():
             with contextlib.suppress(OSError), (self.path / "stderr.log").open("a", encoding="utf-8") as file:
-                file.write(f"{output_patterns.COMPLAINT}{problem}\n")
+                file.write(f"{output_patterns.PROGRESS_WARNING_PREFIX}{problem}\n")
 
     def result(self) -> bytes | None:
         """Return the contents of result.json, or None if it is missing. Reads at most one byte beyond the limit."""
@@ -266,13 +266,13 @@ class Checkpoint:
         self._work = work
         self._blobs = blobs
 
-    def goes_on_from(self, digest: str) -> bool:
+    def is_based_on(self, digest: str) -> bool:
         """Return whether the directory is based on the archive `digest` and is at least as new."""
         return checkpoint_archive.continues_from(self.path, digest)
 
     def saved(self, digest: str) -> None:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""
-        (self.path / SAVED).write_text(digest)
+        (self.path / SAVED_DIGEST_FILE).write_text(digest)
 
     def pack(self, *, links: bool = True) -> tuple[str, int] | None:
         """Archive the directory into the artifact store. Return (digest, size), or None if the directory is empty.

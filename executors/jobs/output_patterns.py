@@ -17,18 +17,18 @@ from statemachine.settings.templates import Template
 #: Only this many characters at the start of a line are matched.
 MAX_LINE_CHARS = 1024
 #: CPU time limit for matching one line, in seconds.
-LINE_S = 0.5
+LINE_TIMEOUT_S = 0.5
 #: To detect slow patterns, long test lines are built from these samples and from words in the pattern.
 SAMPLES = ("1", "a", " ", ".", "1 ", "a ", "1.", "a1", "=1 ", "1, ")
 MAX_WORDS = 8
 #: Prefix of the warnings that the agent writes to a job's stderr.log. These lines are not treated as job output.
-COMPLAINT = "ringrift: progress is not known: "
+PROGRESS_WARNING_PREFIX = "ringrift: progress is not known: "
 #: Detects terminal escape codes in a pattern: the escape character, or a color code without it.
-_CODE = regex.compile(r"\x1b|\\(?:x1b|033|u001b|N\{ESC)|\\\[[0-9;]+m", regex.IGNORECASE)
+_ESCAPE_CODE = regex.compile(r"\x1b|\\(?:x1b|033|u001b|N\{ESC)|\\\[[0-9;]+m", regex.IGNORECASE)
 _WORD = regex.compile(r"[A-Za-z_]{2,32}")
 
 
-def slow(template: Template) -> list[str]:
+def slow_pattern_errors(template: Template) -> list[str]:
     """Return an error for each template pattern that is too slow on a non-matching line. Blocks for a few seconds.
 
     A slow pattern is harmless at run time but would never match, so it is reported when the template is saved.
@@ -48,7 +48,7 @@ def _is_slow(pattern: str) -> bool:
     try:
         for sample in (*SAMPLES, *words, *(f"{word}=1 " for word in words)):
             # Append the pattern, because a line without its literal parts is rejected without backtracking.
-            compiled.search((sample * MAX_LINE_CHARS)[:MAX_LINE_CHARS] + pattern, timeout=LINE_S)
+            compiled.search((sample * MAX_LINE_CHARS)[:MAX_LINE_CHARS] + pattern, timeout=LINE_TIMEOUT_S)
     except TimeoutError:
         return True
     return False
@@ -56,11 +56,11 @@ def _is_slow(pattern: str) -> bool:
 
 def lines(pattern: regex.Pattern[str], output: str) -> list[str]:
     """Split output into lines as a terminal displays them, or into raw lines if the pattern matches escape codes."""
-    output_lines = output.splitlines() if _CODE.search(pattern.pattern) else terminal.lines(output)
-    return [line for line in output_lines if not line.startswith(COMPLAINT)]
+    output_lines = output.splitlines() if _ESCAPE_CODE.search(pattern.pattern) else terminal.lines(output)
+    return [line for line in output_lines if not line.startswith(PROGRESS_WARNING_PREFIX)]
 
 
-def newest(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
+def last_match(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
     """Return the match in the last matching line. Search backwards for at most `within_s` seconds."""
     deadline_s = time.monotonic() + within_s
     for line in reversed(lines):
@@ -74,7 +74,7 @@ def newest(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -
 def search(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
     """Search the start of a line. Return None if there is no match or the search times out."""
     try:
-        return pattern.search(line[:MAX_LINE_CHARS], timeout=LINE_S)
+        return pattern.search(line[:MAX_LINE_CHARS], timeout=LINE_TIMEOUT_S)
     except TimeoutError:
         return None
 

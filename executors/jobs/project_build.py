@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from statemachine.settings.templates import Template
 
 #: Number of bytes at the end of the build output that are searched for the cause of a failure.
-_END_BYTES = 16 * 1024
+_OUTPUT_TAIL_BYTES = 16 * 1024
 
 
 class BuildFailed(Exception):  # noqa: N818
@@ -40,7 +40,7 @@ def build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str
             )  # fmt: skip
             if result.returncode == 0:
                 continue
-            output.seek(max(start_offset, output.seek(0, 2) - _END_BYTES))
+            output.seek(max(start_offset, output.seek(0, 2) - _OUTPUT_TAIL_BYTES))
             output_tail = output.read().decode("utf-8", "replace")
         exit_description = f"exit code {result.returncode}" if result.returncode > 0 else f"signal {-result.returncode}"
         raise BuildFailed(
@@ -48,7 +48,7 @@ def build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str
         )
 
 
-def _environment(python: str) -> str:
+def _environment_dir(python: str) -> str:
     """Return the environment directory whose bin/ contains the given Python interpreter."""
     return str(PurePosixPath(python).parent.parent)
 
@@ -60,14 +60,14 @@ def in_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
     if not version.python:
         return replace(program, project="", tree=str(tree))
     # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
-    excluded = (*program.leave_out, _environment(version.python))
+    excluded = (*program.leave_out, _environment_dir(version.python))
     defaults = {**program.defaults, "python": str(tree / version.python)}
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
 
 def _compile(tree: Path, python: str) -> None:
     """Precompile Python bytecode in the tree. It is copied with the sources, so jobs start faster."""
-    exclude_args = ["-x", rf"^\./{re.escape(_environment(python))}/"] if python else []
+    exclude_args = ["-x", rf"^\./{re.escape(_environment_dir(python))}/"] if python else []
     command = [str(tree / python) if python else sys.executable, "-m", "compileall", "-q", *exclude_args, "."]
     subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 

@@ -13,7 +13,7 @@ from statemachine.commands.searches import StartSearch
 T = TypeVar("T", bound=Struct)
 
 #: Maximum number of characters in one parameter or metric.
-PIECE = 4_000
+CHUNK_CHARS = 4_000
 
 
 class Question(Struct, frozen=True):
@@ -36,7 +36,10 @@ class Candidates(Struct, frozen=True):
 def split(value: Struct) -> dict[str, str]:
     """Encode a message as chunks that each fit into a parameter or metric."""
     text = msgspec.json.encode(value).decode()
-    return {f"part-{offset // PIECE:03}": text[offset : offset + PIECE] for offset in range(0, len(text), PIECE)}
+    return {
+        f"part-{offset // CHUNK_CHARS:03}": text[offset : offset + CHUNK_CHARS]
+        for offset in range(0, len(text), CHUNK_CHARS)
+    }
 
 
 def join(chunks: Mapping[str, str], kind: type[T]) -> T:

@@ -43,7 +43,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]*")
 _CONFIG = re.compile(r"([^.]+)_([0-9]+)p(?:\..+)?|(.+)_([0-9]+)p")
 _BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
 _EACH = re.compile(r"\{each:([^{}:]*)((?::\.[A-Za-z0-9.]+)?)\}")
-_ENDING = re.compile(r"(.+):(\.[A-Za-z0-9.]+)")
+_EXTENSION = re.compile(r"(.+):(\.[A-Za-z0-9.]+)")
 
 
 class TemplateError(Exception):
@@ -60,12 +60,12 @@ class Paths:
     lists: Mapping[str, Path] = field(default_factory=dict)
 
 
-def seed_of(work: str) -> int:
+def seed_for_work(work: str) -> int:
     """Derive a seed in 0..2**31-1 from a work item ID. All jobs of the item get the same seed."""
     return int.from_bytes(hashlib.sha256(work.encode()).digest()[:4], "big") & 0x7FFFFFFF
 
 
-def board_of(config: str) -> dict[str, str]:
+def parse_config_key(config: str) -> dict[str, str]:
     """Return `board` and `players` for a config key such as hex8_2p, or an empty dict for any other string."""
     match = _CONFIG.fullmatch(config)
     return {"board": match[1] or match[3], "players": match[2] or match[4]} if match else {}
@@ -75,7 +75,7 @@ def list_prefixes(template: Template) -> tuple[str, ...]:
     """Return the prefix of each `{inputs:PREFIX}` placeholder. The list files must exist before `render` is called."""
     prefixes = {
         name.removeprefix("inputs:")
-        for _, text in _texts(template)
+        for _, text in _template_fields(template)
         for name in _BRACES.findall(text)
         if name.startswith("inputs:")
     }
@@ -84,48 +84,48 @@ def list_prefixes(template: Template) -> tuple[str, ...]:
 
 def parameters(template: Template) -> set[str]:
     """Return the names of the work item parameters that a template uses."""
-    names = {_plain(name) for name in _asked(template)} - {*BUILT_IN} | {*template.defaults}
-    return names | {"engine"} if engine_modes.program_of(template.argv) else names
+    names = {_base_name(name) for name in _template_placeholders(template)} - {*BUILT_IN} | {*template.defaults}
+    return names | {"engine"} if engine_modes.find_program(template.argv) else names
 
 
-def missing(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
+def missing_placeholders(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
     unavailable = {
         *(() if template.tree or template.project else ("tree",)),
         *(() if template.private else ("home", "tmp")),
-        *(() if board_of(work.config) else ("board", "players")),
+        *(() if parse_config_key(work.config) else ("board", "players")),
     }
     available = {*BUILT_IN} - unavailable | {*work.params, *inputs, *template.defaults}
-    if all(_plain(name) in available for name in _asked(template)):
+    if all(_base_name(name) in available for name in _template_placeholders(template)):
         return []
-    texts = [expanded for _, text in _texts(template) for expanded in _for_each(text, inputs, work.params)]
-    required = dict.fromkeys(_plain(name) for name in _names(tuple(texts)))
+    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each(text, inputs, work.params)]
+    required = dict.fromkeys(_base_name(name) for name in _placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
 
 
-def _asked(template: Template) -> tuple[str, ...]:
-    return _names((*template.argv, *template.result, *template.env.values(), template.cwd))
+def _template_placeholders(template: Template) -> tuple[str, ...]:
+    return _placeholder_names((*template.argv, *template.result, *template.env.values(), template.cwd))
 
 
 @lru_cache(1024)
-def _names(texts: tuple[str, ...]) -> tuple[str, ...]:
+def _placeholder_names(texts: tuple[str, ...]) -> tuple[str, ...]:
     """Return the placeholder names in the texts, except `{inputs:PREFIX}`, which always has a value."""
     names = dict.fromkeys(name for text in texts for name in _BRACES.findall(text))
     return tuple(name for name in names if name and not name.startswith("inputs:"))
 
 
 @lru_cache(1024)
-def _plain(name: str) -> str:
+def _base_name(name: str) -> str:
     """Strip the modifiers from a placeholder name. For example, `model:.npz` and `each:model` become `model`."""
-    extension_match = _ENDING.fullmatch(name)
+    extension_match = _EXTENSION.fullmatch(name)
     return (extension_match[1] if extension_match else name).removeprefix("each:")
 
 
 def input_files(template: Template, files: Mapping[str, Path]) -> dict[str, Path]:
     """Return the contents of `inputs/`: each input by name, plus an alias for each `{NAME:.EXT}` placeholder."""
-    texts = [expanded for _, text in _texts(template) for expanded in _for_each(text, files)]
+    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each(text, files)]
     placeholders = {name for text in texts for name in _BRACES.findall(text)}
-    extension_matches = (match for name in sorted(placeholders) if (match := _ENDING.fullmatch(name)))
+    extension_matches = (match for name in sorted(placeholders) if (match := _EXTENSION.fullmatch(name)))
     return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
 
 
@@ -140,7 +140,7 @@ def validate(template: Template) -> list[str]:
     The template is rendered as if every parameter and input were available, and its patterns are compiled.
     """
     problems = []
-    for location, text in _texts(template):
+    for location, text in _template_fields(template):
         try:
             _fill(location, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ())
         except TemplateError as error:
@@ -161,13 +161,13 @@ def validate(template: Template) -> list[str]:
         ("summary", template.summary, True),
         ("transient", template.transient, False),
     ):
-        problems += _pattern(location, text, groups)
+        problems += _validate_pattern(location, text, groups)
     for rule in template.outputs:
-        problems += _rule(rule, template)
+        problems += _validate_output_rule(rule, template)
     return problems
 
 
-def _pattern(location: str, text: str, needs_groups: bool) -> list[str]:
+def _validate_pattern(location: str, text: str, needs_groups: bool) -> list[str]:
     if not text:
         return []
     try:
@@ -181,7 +181,7 @@ def _pattern(location: str, text: str, needs_groups: bool) -> list[str]:
     return []
 
 
-def _rule(rule: OutputRule, template: Template) -> list[str]:
+def _validate_output_rule(rule: OutputRule, template: Template) -> list[str]:
     location = f"the output {rule.glob!r}"
     parts = PurePosixPath(rule.glob).parts
     if rule.glob.startswith("/") or ".." in parts or "**" in parts or "\0" in rule.glob:
@@ -218,9 +218,9 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
         "job": job.job,
         "work": work.work,
         "config": work.params.get(CONFIG, work.config),
-        **board_of(work.config),
+        **parse_config_key(work.config),
         "fence": str(job.fence),
-        "seed": str(seed_of(work.work)),
+        "seed": str(seed_for_work(work.work)),
         "gpus": ",".join(job.gpus),
         "job_dir": str(paths.job_dir),
         "out": str(paths.job_dir / "out"),
@@ -233,13 +233,13 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
     if template.private:
         built_in |= {"home": str(paths.job_dir / "home"), "tmp": str(paths.job_dir / "tmp")}
 
-    params = engine_modes.told(template.argv, work.params)
+    params = engine_modes.translate_engine_param(template.argv, work.params)
 
     def value(name: str) -> str | None:
         if name.startswith("inputs:"):
             path = paths.lists.get(name.removeprefix("inputs:"))
             return str(path) if path else None
-        if extension_match := _ENDING.fullmatch(name):
+        if extension_match := _EXTENSION.fullmatch(name):
             path = paths.inputs.get(extension_match[1]) if extension_match[1] not in params else None
             return f"{path}{extension_match[2]}" if path else value(extension_match[1])
         if name in params:
@@ -256,11 +256,11 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
             raise TemplateError(f"{place} contains a NUL byte after placeholder substitution")
         return filled
 
-    weight_args = engine_modes.weighing(template.argv, {**template.defaults, **work.params})
+    weight_args = engine_modes.weight_arguments(template.argv, {**template.defaults, **work.params})
     argv = tuple(
         fill(f"argv[{i}]", expanded)
         for i, text in enumerate((*template.argv, *(weight_args if WEIGHTS in paths.inputs else ())))
-        for expanded in _for_each(text, paths.inputs, work.params)
+        for expanded in _expand_each(text, paths.inputs, work.params)
     )
     result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
     variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
@@ -269,7 +269,7 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
     return ShimOrder(argv, env, cwd, template.nice, result=result)
 
 
-def _for_each(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
+def _expand_each(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
     """Expand an `{each:PREFIX}` argument for each matching input, or for the parameter PREFIX if no input matches."""
     match = _EACH.search(text)
     if not match:
@@ -279,7 +279,7 @@ def _for_each(text: str, inputs: Collection[str], params: Collection[str] = ()) 
     return [text.replace(match[0], f"{{{name}{match[2]}}}") for name in names]
 
 
-def _texts(template: Template) -> list[tuple[str, str]]:
+def _template_fields(template: Template) -> list[tuple[str, str]]:
     places = [(f"argv[{i}]", text) for i, text in enumerate(template.argv)]
     places += [(f"result[{i}]", text) for i, text in enumerate(template.result)]
     places += [(f"env {name}", text) for name, text in template.env.items()]

@@ -36,6 +36,6 @@ class DiskFloor:
         """Return the number of free bytes below which a disk of this size is low."""
         return min(int(total_bytes * self.percent / 100), self.free_bytes)
 
-    def above(self, disk: Disk) -> int:
+    def headroom_bytes(self, disk: Disk) -> int:
         """Return the number of bytes that can still be written before the disk is low."""
         return max(disk.free_bytes - self.of(disk.total_bytes), 0)

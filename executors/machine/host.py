@@ -21,7 +21,7 @@ from statemachine.types import Gpu
 
 GIB = 1024**3
 #: The percentage of RAM that Apple's Metal API lets programs use by default.
-METAL_SHARE = 75
+METAL_RAM_PERCENT = 75
 
 
 def metal(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ...]:
@@ -32,7 +32,7 @@ def metal(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ..
     """
     if system != "Darwin" or machine != "arm64":
         return ()
-    return (Gpu(uuid="MPS-0", name=f"{chip or 'Apple'} MPS", memory_bytes=ram_bytes * METAL_SHARE // 100),)
+    return (Gpu(uuid="MPS-0", name=f"{chip or 'Apple'} MPS", memory_bytes=ram_bytes * METAL_RAM_PERCENT // 100),)
 
 
 class Clock(Protocol):

@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 
-from statemachine.schema.peers import OWNED
+from statemachine.schema.peers import OWNER_HOURS_PREFIX
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 GROUPS = {"daily": range(7), "weekdays": range(5), "weekends": range(5, 7)}
 DAY, WEEK = 1_440, 7 * 1_440
 #: No job starts in this many minutes before the owner takes the machine back. Most self-play jobs finish in that time.
-LAST = 15
+CLOSING_MINUTES = 15
 EXAMPLES = "use a form such as `20:00-08:00`, `Sat Sun` or `Mon-Fri 20:00-08:00, Sat Sun`"
 
 _TIME = r"(\d{1,2})(?:[:.]?(\d{2}))? ?([ap]m)?"
@@ -28,68 +28,71 @@ class OwnerHours:
     def __init__(self, text: str) -> None:
         """Parse a schedule. Raises ValueError with a user-facing message if it is invalid."""
         #: For each minute of the week, 1 if the cluster may use the machine.
-        self._given = bytearray(WEEK)
-        for days, spans in _entries(text):
+        self._available = bytearray(WEEK)
+        for days, spans in _parse_entries(text):
             for day in days or range(7):
                 for begin, end in spans or [(0, 0)]:
                     for minute in range(begin, begin + ((end - begin) % DAY or DAY)):
-                        self._given[(day * DAY + minute) % WEEK] = 1
+                        self._available[(day * DAY + minute) % WEEK] = 1
 
     def notice(self, now: datetime) -> str:
         """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
         minute = _minute_of_week(now)
-        return "" if self._given[minute] else f"{OWNED} until {self._next(minute, 1)}"
+        return "" if self._available[minute] else f"{OWNER_HOURS_PREFIX} until {self._next_change(minute, 1)}"
 
     def refusal(self, now: datetime) -> str:
         """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
         start.
         """
         minute = _minute_of_week(now)
-        closes_soon = any(not self._given[(minute + n) % WEEK] for n in range(LAST))
-        closing_message = f"{OWNED} from {self._next(minute, 0)} on, so no new jobs start shortly before that time"
+        closes_soon = any(not self._available[(minute + n) % WEEK] for n in range(CLOSING_MINUTES))
+        closing_message = (
+            f"{OWNER_HOURS_PREFIX} from {self._next_change(minute, 0)} on, "
+            "so no new jobs start shortly before that time"
+        )
         return self.notice(now) or (closing_message if closes_soon else "")
 
-    def _next(self, minute: int, given: int) -> str:
+    def _next_change(self, minute: int, given: int) -> str:
         """Return the next day and time at which the machine's availability equals `given`."""
-        change_minute = (self._given[minute:] + self._given).find(given) + minute
+        change_minute = (self._available[minute:] + self._available).find(given) + minute
         return f"{DAYS[change_minute // DAY % 7][:3].title()} {change_minute // 60 % 24:02}:{change_minute % 60:02}"
 
 
-def _entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
+def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
     """Parse a schedule into (days, time ranges) pairs. No days means every day, and no ranges means the whole day."""
     entries: list[tuple[list[int], list[tuple[int, int]]]] = []
-    for clause in filter(None, (part.strip(" ,") for part in _plain(text).split(";"))):
+    for clause in filter(None, (part.strip(" ,") for part in _normalize(text).split(";"))):
         days: list[int] = []
         spans: list[tuple[int, int]] = []
         entries.append((days, spans))
         saw_comma = False
-        for part, after_comma in _parts(clause):
+        for part, after_comma in _tokenize(clause):
             saw_comma |= after_comma
             if part.re is _DAYS:
                 if spans:
                     entries.append((days := [], spans := []))
                     saw_comma = False
-                days += _days(part[1], part[2])
+                days += _parse_days(part[1], part[2])
                 continue
             if saw_comma and days and not spans:
                 raise ValueError(
                     f"ambiguous comma before {part[0]}; remove the comma to apply this time range to all preceding "
                     "days, or replace it with a semicolon to apply the range to every day"
                 )
-            spans.append((_minute(*part.group(1, 2, 3)), _minute(*part.group(4, 5, 6))))
+            spans.append((_minute_of_day(*part.group(1, 2, 3)), _minute_of_day(*part.group(4, 5, 6))))
     if not entries:
         raise ValueError(f"no hours are specified; {EXAMPLES}")
     return entries
 
 
-def _plain(text: str) -> str:
+def _normalize(text: str) -> str:
     text = text.strip().lower()
     for pattern, plain in _SPELLINGS:
         text = re.sub(pattern, plain, text)
     return text
 
 
-def _parts(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
+def _tokenize(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
     """Yield each day or time range in a text, and whether a comma precedes it."""
     while rest:
         after_comma = rest[0] == ","
@@ -101,22 +104,22 @@ def _parts(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
         rest = rest[part.end() :].lstrip()
 
 
-def _days(first: str, last: str | None) -> list[int]:
+def _parse_days(first: str, last: str | None) -> list[int]:
     group = [days for name, days in GROUPS.items() if first in (name, name.removesuffix("s"))]
     if group and last is None:
         return [*group[0]]
-    begin, end = _day(first), _day(last or first)
+    begin, end = _parse_day(first), _parse_day(last or first)
     return [(begin + n) % 7 for n in range((end - begin) % 7 + 1)]
 
 
-def _day(name: str) -> int:
+def _parse_day(name: str) -> int:
     matches = [n for n, day in enumerate(DAYS) if day.startswith(name) or name == f"{day}s"]
     if len(matches) != 1:
         raise ValueError(f"invalid day {name!r}; {EXAMPLES}")
     return matches[0]
 
 
-def _minute(hour: str, minute: str | None, am_pm: str | None) -> int:
+def _minute_of_day(hour: str, minute: str | None, am_pm: str | None) -> int:
     """Convert a time of day to minutes since midnight."""
     h, m = int(hour), int(minute or 0)
     if m > 59 or h * 60 + m > DAY or (am_pm and not 1 <= h <= 12):

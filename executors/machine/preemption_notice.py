@@ -33,26 +33,26 @@ HEADERS = {"Metadata-Flavor": "Google", "Metadata": "true"}
 #: Response bodies that mean there is no preemption notice. Google sends the last value for a live migration.
 NO_NOTICE = frozenset({"", "false", "no", "none", "null", "0", "migrate_on_host_maintenance"})
 #: Azure event types that remove the machine or its disk. Reboot and Freeze events do not.
-REMOVALS = frozenset({"Preempt", "Terminate", "Redeploy"})
+AZURE_REMOVAL_EVENTS = frozenset({"Preempt", "Terminate", "Redeploy"})
 #: The Azure path that returns this machine's name, which is needed because events may concern other machines.
 AZURE_NAME = "/metadata/instance/compute/name?api-version=2021-02-01&format=text"
 #: The AWS path that issues metadata tokens, and the path prefix under which requests without a token get HTTP 401.
 AMAZON_TOKEN, AMAZON_PATH = "/latest/api/token", "/latest/"
-TOKEN_LASTS_S = 21_600
-HOP_LIMIT = (
+TOKEN_TTL_S = 21_600
+HOP_LIMIT_MESSAGE = (
     "the metadata token request timed out; a container requires a hop limit of 2: "
     "aws ec2 modify-instance-metadata-options --http-put-response-hop-limit 2 --instance-id ID"
 )
 #: Google's default notice period. Unless a VM requests more, the notice comes with the shutdown signal, this long
 #: before power-off.
-GOOGLE_S = 30.0
+GOOGLE_NOTICE_PERIOD_S = 30.0
 #: Timeout for the notice command, and for each HTTP request.
-ANSWER_S = 5.0
+QUERY_TIMEOUT_S = 5.0
 #: How long to wait for a killed command to exit.
-ENDS_S = 1.0
+KILL_WAIT_S = 1.0
 #: Total timeout for all HTTP requests of one poll.
-ANSWERS_S = 12.0
-MOST_CHARS = 120
+URL_POLL_TIMEOUT_S = 12.0
+MAX_NOTICE_CHARS = 120
 
 
 class PreemptionNotice:
@@ -83,29 +83,29 @@ class PreemptionNotice:
         self._file = file
         self._command = shlex.split(command)
         self._url = url
-        self._lasts_s = lasts_s
+        self._notice_period_s = lasts_s
         self._token = ""
         #: The monotonic time at which the current notice was first seen.
         self._since_s: float | None = None
         #: The error from the last query of each source.
-        self._trouble: dict[str, str] = {}
+        self._last_errors: dict[str, str] = {}
         #: Seconds until the machine is preempted, as of the last poll. None if unknown.
         self.left_s: float | None = None
 
     @property
-    def watches(self) -> bool:
+    def has_sources(self) -> bool:
         return bool(self._hours or self._file or self._command or self._url)
 
     async def poll(self) -> str:
         """Return the current notice as a single line, or an empty string if there is no notice."""
         self.left_s = None
-        for poll_source in (self._by_file, self._by_command, self._by_url):
+        for poll_source in (self._poll_file, self._poll_command, self._poll_url):
             if notice := await poll_source():
                 now = time.monotonic()
                 self._since_s = now if self._since_s is None else self._since_s
-                if self.left_s is None and self._lasts_s is not None:
-                    self.left_s = max(self._lasts_s - (now - self._since_s), 0.0)
-                return f"{PREEMPTED}: {notice}"[: 2 * MOST_CHARS]
+                if self.left_s is None and self._notice_period_s is not None:
+                    self.left_s = max(self._notice_period_s - (now - self._since_s), 0.0)
+                return f"{PREEMPTED}: {notice}"[: 2 * MAX_NOTICE_CHARS]
         self._since_s = None
         return self._hours.notice(self._now()) if self._hours else ""
 
@@ -116,13 +116,13 @@ class PreemptionNotice:
         """
         return self._hours.refusal(self._now()) if self._hours else ""
 
-    def _not_asked(self, source: str, name: str, reason: str) -> None:
+    def _record_query_error(self, source: str, name: str, reason: str) -> None:
         """Log why a source could not be queried, unless the reason is unchanged. An empty reason clears the error."""
-        if reason and reason != self._trouble.get(source):
+        if reason and reason != self._last_errors.get(source):
             log.warning("event=notice_not_asked source=%s name=%s error=%s", source, name, reason)
-        self._trouble[source] = reason
+        self._last_errors[source] = reason
 
-    async def _by_file(self) -> str:
+    async def _poll_file(self) -> str:
         if self._file is None:
             return ""
         try:
@@ -132,9 +132,9 @@ class PreemptionNotice:
         except OSError as error:
             log.warning("event=notice_not_read file=%s error=%s", self._file, error)
             return ""
-        return _line(text) or str(self._file)
+        return _first_line(text) or str(self._file)
 
-    async def _by_command(self) -> str:
+    async def _poll_command(self) -> str:
         if not self._command:
             return ""
         name = self._command[0]
@@ -147,14 +147,14 @@ class PreemptionNotice:
                 start_new_session=True,
             )
         except OSError as error:
-            self._not_asked("command", name, str(error))
+            self._record_query_error("command", name, str(error))
             return ""
         notice = None
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
                 notice, _ = await process.communicate()
         except TimeoutError:
-            self._not_asked("command", name, f"timed out after {ANSWER_S:g} s")
+            self._record_query_error("command", name, f"timed out after {QUERY_TIMEOUT_S:g} s")
             return ""
         finally:
             if notice is None:
@@ -162,68 +162,72 @@ class PreemptionNotice:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(ENDS_S):
+                    async with asyncio.timeout(KILL_WAIT_S):
                         await process.communicate()
-        self._not_asked("command", name, "")
+        self._record_query_error("command", name, "")
         if process.returncode != 0:
             return ""
         text = notice.decode(errors="replace")
-        self.left_s = _seconds_left(_decoded(text), datetime.now(UTC))
-        return _line(text) or name
+        self.left_s = _seconds_left(_decode_json(text), datetime.now(UTC))
+        return _first_line(text) or name
 
-    async def _by_url(self) -> str:
+    async def _poll_url(self) -> str:
         if not self._url:
             return ""
         reason = notice = ""
         # Use a separate HTTP client, because the node's client would send the node's token.
-        async with httpx.AsyncClient(verify=_authorities(), timeout=ANSWER_S, trust_env=False, headers=HEADERS) as http:
+        async with httpx.AsyncClient(
+            verify=_public_ssl_context(), timeout=QUERY_TIMEOUT_S, trust_env=False, headers=HEADERS
+        ) as http:
             try:
-                async with asyncio.timeout(ANSWERS_S):
-                    response = await self._answer(http)
+                async with asyncio.timeout(URL_POLL_TIMEOUT_S):
+                    response = await self._request_notice(http)
                     if response.status_code == httpx.codes.OK:
-                        notice = await self._in_answer(response, http)
+                        notice = await self._parse_response(response, http)
                     elif response.status_code != httpx.codes.NOT_FOUND:
                         reason = f"received HTTP {response.status_code}"
             except TimeoutError:
-                reason = f"timed out after {ANSWERS_S:g} s"
+                reason = f"timed out after {URL_POLL_TIMEOUT_S:g} s"
             # httpx parses the URL during the request, and URL errors are not subclasses of HTTPError.
             except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
                 # Do not log the text of URL errors, because it quotes the URL, which may contain a password or key.
                 reason = str(error) or type(error).__name__ if isinstance(error, httpx.HTTPError) else "invalid URL"
-        self._not_asked("url", _without_secrets(self._url), reason)
+        self._record_query_error("url", _without_secrets(self._url), reason)
         return notice
 
-    async def _answer(self, http: httpx.AsyncClient) -> httpx.Response:
+    async def _request_notice(self, http: httpx.AsyncClient) -> httpx.Response:
         """Request the notice URL, obtaining an AWS metadata token if the server requires one."""
         response = await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token} if self._token else {})
         if response.status_code != httpx.codes.UNAUTHORIZED or not response.url.path.startswith(AMAZON_PATH):
             return response
-        ttl_headers = {"X-aws-ec2-metadata-token-ttl-seconds": str(TOKEN_LASTS_S)}
+        ttl_headers = {"X-aws-ec2-metadata-token-ttl-seconds": str(TOKEN_TTL_S)}
         try:
             token = await http.put(httpx.URL(self._url).join(AMAZON_TOKEN), headers=ttl_headers)
         except httpx.TimeoutException:
-            raise httpx.ReadTimeout(HOP_LIMIT) from None
+            raise httpx.ReadTimeout(HOP_LIMIT_MESSAGE) from None
         if token.status_code != httpx.codes.OK:
             return response
         self._token = token.text.strip()
         return await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token})
 
-    async def _in_answer(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
+    async def _parse_response(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
         """Return the notice contained in an HTTP response, or an empty string if the response has no notice."""
-        if _line(response.text).lower() in NO_NOTICE:
+        if _first_line(response.text).lower() in NO_NOTICE:
             return ""
-        body = _decoded(response.text)
+        body = _decode_json(response.text)
         if isinstance(body, dict) and isinstance(body.get("Events"), list):
             events = [event for event in body["Events"] if isinstance(event, dict)]
-            return await self._by_events([e for e in events if e.get("EventType") in REMOVALS], http)
+            return await self._parse_azure_events(
+                [e for e in events if e.get("EventType") in AZURE_REMOVAL_EVENTS], http
+            )
         if body is not None and not body:
             return ""
         self.left_s = _seconds_left(body, datetime.now(UTC))
-        if "metadata-flavor" in response.headers and self._lasts_s is None:
-            self._lasts_s = GOOGLE_S
-        return _line(response.text)
+        if "metadata-flavor" in response.headers and self._notice_period_s is None:
+            self._notice_period_s = GOOGLE_NOTICE_PERIOD_S
+        return _first_line(response.text)
 
-    async def _by_events(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
+    async def _parse_azure_events(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
         """Return the notice from Azure's removal events, skipping events that concern other machines in the group."""
         if not removals:
             return ""
@@ -239,12 +243,12 @@ class PreemptionNotice:
                 or own_name in (str(machine).lower() for machine in machines)
             ):
                 self.left_s = _seconds_left(event, datetime.now(UTC))
-                return _line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
+                return _first_line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
         return ""
 
 
 @cache
-def _authorities() -> ssl.SSLContext:
+def _public_ssl_context() -> ssl.SSLContext:
     """Return an SSL context with the public CA certificates. It is cached because loading is slower than a request."""
     return httpx.create_ssl_context(trust_env=False)
 
@@ -254,7 +258,7 @@ def _without_secrets(url: str) -> str:
     return re.sub(r"//[^/]*@", "//", url.partition("?")[0])
 
 
-def _decoded(text: str) -> Any:
+def _decode_json(text: str) -> Any:
     """Decode a JSON text, or return None if it is not valid JSON."""
     try:
         return msgspec.json.decode(text)
@@ -278,7 +282,7 @@ def _seconds_left(notice: Any, now: datetime) -> float | None:
         return None
 
 
-def _line(text: str) -> str:
+def _first_line(text: str) -> str:
     """Return the first line of a text, truncated and without unprintable characters."""
     first = text.strip().partition("\n")[0]
-    return "".join(c for c in first if c.isprintable())[:MOST_CHARS]
+    return "".join(c for c in first if c.isprintable())[:MAX_NOTICE_CHARS]

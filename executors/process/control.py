@@ -25,7 +25,7 @@ from executors.storage.file_copies import NotInstalled, copy_tree
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 #: Time allowed for a shim to kill its job.
-SHIM_KILL_S = 5.0
+SHIM_KILL_TIMEOUT_S = 5.0
 #: The command that runs `shim`. File names and arguments use UTF-8 regardless of the machine's locale.
 SHIM = (sys.executable, "-X", "utf8", "-I", "-S", shim.__file__)
 #: The environment variable that marks a shim with its job directory. Do not rename it: after an upgrade, the agent uses
@@ -71,16 +71,16 @@ def alive(process: ProcessIdentity, boot_id: str) -> bool:
 def private_dir(path: Path) -> None:
     """Create a directory that only this user can access, or restrict an existing directory. Raises OSError."""
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _close_to_others(path, 0o700)
+    _restrict_permissions(path, 0o700)
 
 
 def private_file(path: Path) -> None:
     """Create a file that only this user can access, or restrict an existing file. Raises OSError."""
     path.touch(mode=0o600)
-    _close_to_others(path, 0o600)
+    _restrict_permissions(path, 0o600)
 
 
-def _close_to_others(path: Path, mode: int) -> None:
+def _restrict_permissions(path: Path, mode: int) -> None:
     if path.stat().st_mode & 0o077:
         with contextlib.suppress(PermissionError):  # Some file systems do not support permissions.
             path.chmod(mode)
@@ -101,7 +101,7 @@ def create_job_dir(
         copy_tree(tree, job_dir / "tree", leave_out)
     checkpoint.mkdir(parents=True, exist_ok=True)
     (job_dir / "checkpoint").symlink_to(checkpoint, target_is_directory=True)
-    return tree_commit.commit_of(tree, job_dir / "tree") if tree else ""
+    return tree_commit.read_commit(tree, job_dir / "tree") if tree else ""
 
 
 def require_program(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
@@ -130,7 +130,7 @@ def start(
         process = subprocess.Popen(
             [*SHIM, str(job_dir)],
             # SHIM_VARIABLE allows the shim to be found even if its PID was never recorded.
-            env={**_bare_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
+            env={**_minimal_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -143,7 +143,7 @@ def start(
     return ProcessIdentity(boot_id, process.pid, start_ticks(process.pid))
 
 
-def _bare_environment() -> dict[str, str]:
+def _minimal_environment() -> dict[str, str]:
     """Return the minimal environment that Python needs, which excludes the node's secrets."""
     return {k: v for k, v in os.environ.items() if k in ("PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "HOME")}
 
@@ -194,7 +194,7 @@ def end(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
     not be found.
     """
     kill(process, boot_id)
-    deadline = time.monotonic() + SHIM_KILL_S
+    deadline = time.monotonic() + SHIM_KILL_TIMEOUT_S
     while alive(process, boot_id) and time.monotonic() < deadline:
         time.sleep(0.01)  # Poll, because a shim from an earlier node process is not our child and cannot be waited for.
     ended = force_kill(process, job_dir, boot_id)
@@ -277,7 +277,7 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     with log.open("wb") as stderr:
         process = subprocess.Popen(
             [*SHIM, str(job_dir), *argv],
-            env=_bare_environment(),
+            env=_minimal_environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=stderr,

@@ -44,9 +44,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 #: Maximum sleep time. Timers pause while the machine is suspended, but the boot-time clock keeps running.
-LONGEST_SLEEP_S = 1.0
+MAX_SLEEP_S = 1.0
 #: Time allowed for a process group to exit after SIGKILL. A process may be in an uninterruptible read.
-KILL_S = 5.0
+KILL_TIMEOUT_S = 5.0
 #: From <linux/prctl.h>.
 PR_SET_CHILD_SUBREAPER = 36
 #: Exit code for a command that could not be started, as in shells.
@@ -54,7 +54,7 @@ NOT_STARTED = 127
 #: Environment variable that passes the job's secrets to the shim as JSON, so that they are never written to disk.
 SECRETS = "RINGRIFT_PROGRAM_ENV"
 #: Time allowed for a forked process to call exec. Until then, it lacks the environment variable that identifies it.
-EXEC_S = 0.1
+EXEC_DELAY_S = 0.1
 
 
 def boot_s() -> float:
@@ -67,12 +67,12 @@ def boot_s() -> float:
 def write_atomically(path: str, text: str) -> None:
     """Atomically replace a small file, so that readers see the old or the new text. Other users cannot read it."""
     temp_path = f"{path}.{os.getpid()}.partial"
-    with open(temp_path, "w", encoding="utf-8", opener=_private) as file:
+    with open(temp_path, "w", encoding="utf-8", opener=_open_private) as file:
         file.write(text)
     os.replace(temp_path, path)
 
 
-def _private(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
@@ -180,8 +180,8 @@ def signal_group(pgid: int, number: int) -> bool:
 
 
 def end_group(pgid: int, job_dir: str) -> bool:
-    """Kill the process group and any job processes that left it. Return False if any remain after `KILL_S`."""
-    deadline = boot_s() + KILL_S
+    """Kill the process group and any job processes that left it. Return False if any remain after `KILL_TIMEOUT_S`."""
+    deadline = boot_s() + KILL_TIMEOUT_S
     while True:
         any_alive = signal_group(pgid, signal.SIGKILL) if pgid else False
         for pid in find_marked(job_dir):
@@ -244,7 +244,7 @@ class Guard:
         if read_record(f"{self._job_dir}/exit.json") is None:
             for _ in range(2):
                 end_group(recorded_group(self._job_dir), self._job_dir)
-                time.sleep(EXEC_S)  # Let a newly forked process call exec, so that the next pass can find it.
+                time.sleep(EXEC_DELAY_S)  # Let a newly forked process call exec, so that the next pass can find it.
 
 
 def recorded_group(job_dir: str) -> int:
@@ -278,7 +278,7 @@ def oom_kills() -> int:
     return 0
 
 
-def halve_log(path: str, max_bytes: int) -> None:
+def rotate_log(path: str, max_bytes: int) -> None:
     """Rotate a log that exceeds the size limit: copy its newer half to `path.1`, then truncate the log.
 
     The log cannot be renamed, because the job has it open for appending. Output that is written between the copy and
@@ -319,12 +319,12 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
             pass  # The hard limit has been lowered, so the job keeps the inherited limit.
     clear_oom_protection()
     os.chdir(order["cwd"])
-    check_first_line(argv[0], order["env"])
+    check_shebang(argv[0], order["env"])
     env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     os.execvpe(argv[0], argv, env)  # noqa: S606
 
 
-def check_first_line(program: str, env: dict[str, str]) -> None:
+def check_shebang(program: str, env: dict[str, str]) -> None:
     """Raise FileNotFoundError if a script's shebang line does not specify an existing interpreter.
 
     The kernel's error for this case is "No such file or directory", which wrongly suggests that the script is missing.
@@ -419,7 +419,7 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: G
             signal_group(pid, signal.SIGKILL)
             kill_at = now + 0.05
         next_s = min(kill_at, ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
-        ready, _, _ = select.select([wake], [], [], min(max(next_s - now, 0.01), LONGEST_SLEEP_S))
+        ready, _, _ = select.select([wake], [], [], min(max(next_s - now, 0.01), MAX_SLEEP_S))
         signals = os.read(wake, 512) if ready else b""
         status = exit_status(pid)
         if status is not None:
@@ -435,7 +435,7 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: G
             cause, kill_at = "stop", boot_s() + grace_s
             signal_group(pid, signal.SIGTERM)
         for name in ("stdout.log", "stderr.log"):
-            halve_log(f"{job_dir}/{name}", max_log_bytes)
+            rotate_log(f"{job_dir}/{name}", max_log_bytes)
 
 
 def exit_status(pid: int) -> int | None:
@@ -480,7 +480,7 @@ def main(job_dir: str) -> int:
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         record["oom"] = killed and cause == "exited" and oom_kills() > kills
-        end_orphans(boot_s() + KILL_S, guard.pid)
+        end_orphans(boot_s() + KILL_TIMEOUT_S, guard.pid)
         if not end_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(boot_s(), 3))

@@ -12,14 +12,14 @@ from typing import Dict, Tuple  # noqa: UP035 - Python 3.8 evaluates what is ass
 #: Must match the suffix in `statemachine.work.project_versions`.
 DIRTY = "-dirty"
 #: Timeout for the git command.
-WITHIN_S = 10.0
+GIT_TIMEOUT_S = 10.0
 
 #: Maps each tree to the fingerprint of its files and the commit that Git reported for that fingerprint.
-_known: Dict[str, Tuple[Tuple[int, int], str]] = {}  # noqa: UP006
-_alone = Lock()
+_commit_cache: Dict[str, Tuple[Tuple[int, int], str]] = {}  # noqa: UP006
+_cache_lock = Lock()
 
 
-def commit_of(tree: str, copy: Path) -> str:
+def read_commit(tree: str, copy: Path) -> str:
     """Return the tree's commit, with the suffix `DIRTY` if it has local changes, or "" if the commit is unknown.
 
     `copy` is a fresh copy of the tree. Git is run only if the copy or HEAD has changed since the previous call.
@@ -29,14 +29,14 @@ def commit_of(tree: str, copy: Path) -> str:
     )
     if git is None:
         return ""
-    with _alone:
-        fingerprint = _look(copy), _look_at_head(git)
-        if tree not in _known or _known[tree][0] != fingerprint:
-            _known[tree] = fingerprint, _ask(tree)
-        return _known[tree][1]
+    with _cache_lock:
+        fingerprint = _files_fingerprint(copy), _head_fingerprint(git)
+        if tree not in _commit_cache or _commit_cache[tree][0] != fingerprint:
+            _commit_cache[tree] = fingerprint, _query_git(tree)
+        return _commit_cache[tree][1]
 
 
-def _look(copy: Path) -> int:
+def _files_fingerprint(copy: Path) -> int:
     """Return a checksum of the file names, sizes and modification times, all of which copying preserves."""
     entries = []
     for root, _, names in os.walk(copy):
@@ -47,7 +47,7 @@ def _look(copy: Path) -> int:
     return zlib.crc32(repr(sorted((root[len(str(copy)) :], *rest) for root, *rest in entries)).encode())
 
 
-def _look_at_head(git: Path) -> int:
+def _head_fingerprint(git: Path) -> int:
     """Return a checksum that changes when a different commit is checked out."""
     if git.is_file():  # In a linked worktree or a submodule, .git is a file that points to the Git directory.
         git = git.parent / git.read_text(errors="replace").partition(":")[2].strip()
@@ -57,13 +57,13 @@ def _look_at_head(git: Path) -> int:
     )
 
 
-def _ask(tree: str) -> str:
+def _query_git(tree: str) -> str:
     # The tree may belong to another user.
     command = ["git", "-c", "safe.directory=*", "status", "--porcelain=v2", "--branch", "--", "."]
     env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     env["GIT_OPTIONAL_LOCKS"] = "0"
     try:
-        result = subprocess.run(command, cwd=tree, env=env, capture_output=True, timeout=WITHIN_S, check=True)
+        result = subprocess.run(command, cwd=tree, env=env, capture_output=True, timeout=GIT_TIMEOUT_S, check=True)
     except (OSError, subprocess.SubprocessError):
         return ""
     lines = result.stdout.decode("utf-8", "replace").splitlines()

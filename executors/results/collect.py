@@ -23,7 +23,7 @@ import msgspec
 import regex
 
 from executors.game_records import duplicates
-from executors.game_records.counting import Uncountable, count, cut_torn_line
+from executors.game_records.counting import Uncountable, count, truncate_partial_line
 from executors.jobs import error_summary, logs, output_patterns
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir
 from executors.process import control as process_control
@@ -31,15 +31,15 @@ from executors.process import shim_client
 from executors.process.shim_client import ExitRecord
 from executors.results import outcome, summary
 from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
-from executors.results.summary import Figures
+from executors.results.summary import SummaryValues
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.work import Work
 from statemachine.settings.templates import OutputRule, Template
 
 #: Timeout for a template's result command.
-RESULT_S = 60.0
+RESULT_COMMAND_TIMEOUT_S = 60.0
 #: Time limit for searching a job's output for the summary line.
-SUMMARY_S = 10.0
+SUMMARY_SEARCH_TIMEOUT_S = 10.0
 LAST_LINES = 20
 MAX_OUTPUTS = 1024
 #: Maximum number of files listed per rule. It is high enough to detect that `MAX_OUTPUTS` is exceeded.
@@ -49,7 +49,7 @@ MAX_NAME_CHARS = 256
 #: Subdirectories of the job directory, other than out/, in which an output rule may match files.
 OTHER_DIRS = ("tree", "home")
 #: Maximum number of characters of a line that an error message quotes.
-MAX_QUOTED = 200
+MAX_QUOTED_CHARS = 200
 #: Suffixes of the auxiliary files that SQLite creates next to a database.
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
 
@@ -90,7 +90,7 @@ def judge_job(
     result, no_result_error = folder.result(), outcome.NO_RESULT
     if result is None and exit_record is not None and collects_result(template):
         try:
-            required_counts = summary.needed(work.spec, template)
+            required_counts = summary.required_counts(work.spec, template)
             result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
         except NoResult as error:
             no_result_error = str(error)
@@ -119,22 +119,24 @@ def collect_result(
     stopped = outcome.was_stopped(ended, stop_cause)
     completed = outcome.has_succeeded(ended, template) and not stopped
     try:
-        result = _printed_result(template.result[0], run_command()) if completed and template.result else ResultFile()
+        result = (
+            _parse_command_result(template.result[0], run_command()) if completed and template.result else ResultFile()
+        )
         summary_values, line = _last_match(folder, template)
         result = _add_files(folder, template.outputs, _with_summary(result, summary_values), completed)
     except OSError as error:
         raise NoResult(f"cannot read the job's output: {error}") from error
-    if completed and (problem := _misread(summary_values, result, needed)):
+    if completed and (problem := _summary_error(summary_values, result, needed)):
         remedy = "change the template's `summary` pattern or the program's output"
-        raise NoResult(f"{problem}, in the line {line[:MAX_QUOTED]!r}; {remedy}")
+        raise NoResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
     # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
     measured = completed and (result.counts or result.metrics)
     if not (result.outputs or any(result.counts.values()) or measured):
-        raise NoResult(_what_is_missing(template))
+        raise NoResult(_missing_result_message(template))
     return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
 
 
-def _what_is_missing(template: Template) -> str:
+def _missing_result_message(template: Template) -> str:
     expected = [f"files matching {rule.glob!r}" for rule in template.outputs]
     if template.summary:
         expected.append(f"a line matching {template.summary!r}")
@@ -148,7 +150,7 @@ def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, 
     outputs = list(result.outputs)
     seen_games: set[bytes] = set()
     for rule, files in match_files(folder, rules if completed else tuple(rule for rule in rules if rule.partial)):
-        rule_outputs = _by_rule(folder, rule, files, completed, seen_games)
+        rule_outputs = _collect_rule_outputs(folder, rule, files, completed, seen_games)
         total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
         for output in rule_outputs:
             counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
@@ -171,7 +173,7 @@ def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, 
     )
 
 
-def _by_rule(
+def _collect_rule_outputs(
     folder: Path, rule: OutputRule, files: list[Path], completed: bool, seen_games: set[bytes]
 ) -> list[ResultOutput]:
     """Count the files that a rule matched, move them into out/, and return them as outputs.
@@ -180,19 +182,19 @@ def _by_rule(
     """
     outputs = []
     for path in files:
-        if problem := _unfit_name(str(_below_out(folder, path))):
+        if problem := _output_name_error(str(_published_path(folder, path))):
             if completed:
                 raise NoResult(f"cannot publish output file {path.name!a}: {problem}; choose another name")
             continue
         counts = {}
         if rule.count or rule.counts:
             if rule.count == "lines" and not completed:
-                cut_torn_line(path)
+                truncate_partial_line(path)
             try:
                 counts = {name: count(path, method) for name, method in rule.counts.items()}
                 unit_count = count(path, rule.count) if rule.count else 0
                 if rule.distinct and completed:
-                    unit_count -= _copies(path, rule.distinct, seen_games)
+                    unit_count -= _count_duplicate_games(path, rule.distinct, seen_games)
                 if unit_count > 0:
                     counts[rule.unit] = unit_count
             except Uncountable as error:
@@ -205,11 +207,11 @@ def _by_rule(
     return outputs
 
 
-def _copies(path: Path, moves_location: str, seen_games: set[bytes]) -> int:
+def _count_duplicate_games(path: Path, moves_location: str, seen_games: set[bytes]) -> int:
     """Return how many games in a file duplicate earlier games from this or other files. Raises Uncountable."""
     duplicate_count = 0
     try:
-        for game in duplicates.games_of(path, moves_location):
+        for game in duplicates.game_digests(path, moves_location):
             duplicate_count += game in seen_games
             seen_games.add(game)
     except (ValueError, KeyError, TypeError, sqlite3.Error) as error:
@@ -242,13 +244,13 @@ def _matches(folder: Path, rule: OutputRule) -> list[Path]:
     ]
 
 
-def _below_out(folder: Path, path: Path) -> Path:
+def _published_path(folder: Path, path: Path) -> Path:
     """Return the path, relative to out/, under which a file is published."""
     out = folder / "out"
     return path.relative_to(out if path.is_relative_to(out) else folder)
 
 
-def _unfit_name(name: str) -> str:
+def _output_name_error(name: str) -> str:
     """Return why a path cannot be recorded as an output name in the Raft log, or an empty string if it can."""
     if len(name) > MAX_NAME_CHARS:
         return f"the path has {len(name)} characters, but the limit is {MAX_NAME_CHARS}"
@@ -261,7 +263,7 @@ def _unfit_name(name: str) -> str:
 
 def _move_to_out(folder: Path, path: Path) -> str:
     """Move a file into out/ unless it is already there, and return its path relative to out/."""
-    relative_path = _below_out(folder, path)
+    relative_path = _published_path(folder, path)
     target = folder / "out" / relative_path
     if path != target:
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -269,25 +271,25 @@ def _move_to_out(folder: Path, path: Path) -> str:
     return str(relative_path)
 
 
-def _last_match(folder: Path, template: Template) -> tuple[Figures, str]:
+def _last_match(folder: Path, template: Template) -> tuple[SummaryValues, str]:
     """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
     if template.summary:
         pattern = regex.compile(template.summary)
         for stream in ("stdout", "stderr"):
             lines = output_patterns.lines(pattern, logs.tail_file(folder, stream, 100_000))
-            if match := output_patterns.newest(pattern, lines, SUMMARY_S):
+            if match := output_patterns.last_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text is not None}
-                return summary.figures(groups, template.require_counts), match.string
-    return Figures({}, {}), ""
+                return summary.parse_summary(groups, template.require_counts), match.string
+    return SummaryValues({}, {}), ""
 
 
-def _with_summary(result: ResultFile, printed: Figures) -> ResultFile:
+def _with_summary(result: ResultFile, printed: SummaryValues) -> ResultFile:
     return msgspec.structs.replace(
         result, counts=printed.counts | result.counts, metrics={**printed.metrics, **result.metrics}
     )
 
 
-def _misread(summary_values: Figures, result: ResultFile, needed: Collection[str]) -> str:
+def _summary_error(summary_values: SummaryValues, result: ResultFile, needed: Collection[str]) -> str:
     """Return an error message if the summary line's values are invalid for this result, or an empty string."""
     for name in sorted(needed):
         if name in summary_values.metrics and name not in result.counts and not result.tally:
@@ -299,12 +301,12 @@ def _misread(summary_values: Figures, result: ResultFile, needed: Collection[str
 def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
     """Run the template's result command and return its output. Blocks. Raises NoResult."""
     try:
-        return process_control.run_result_command(folder, argv, RESULT_S, MAX_RESULT_BYTES)
+        return process_control.run_result_command(folder, argv, RESULT_COMMAND_TIMEOUT_S, MAX_RESULT_BYTES)
     except process_control.ResultCommandError as error:
         raise NoResult(str(error)) from error
 
 
-def _printed_result(program: str, printed: bytes) -> ResultFile:
+def _parse_command_result(program: str, printed: bytes) -> ResultFile:
     for text in (printed, printed.rstrip().rpartition(b"\n")[2]):
         try:
             return outcome.decode_result(text)

@@ -32,7 +32,7 @@ from msgspec import Meta, Struct, structs
 from executors.jobs import output_patterns
 from executors.jobs.error_summary import summarize
 from executors.jobs.job_dir import MAX_RESULT_BYTES
-from executors.jobs.templates import board_of
+from executors.jobs.templates import parse_config_key
 from executors.machine.gpu.errors import INCOMPATIBLE_GPU
 from executors.process.shim_client import ExitRecord
 from executors.results import summary
@@ -58,12 +58,12 @@ NO_RESULT = (
     "template to read the result from the program's output"
 )
 #: Advice for out-of-memory failures. It follows the program's output, because lists show only the start of an error.
-MORE_MEMORY = (
+OUT_OF_MEMORY_ADVICE = (
     "Reduce memory use, for example with a smaller batch size, or declare the requirement in `needs` (`ram_bytes`, or "
     "`vram_bytes` for GPU memory) so that the job starts only where that much memory is free."
 )
 #: Advice for an evaluation job that reports too few counts to compute a score.
-COUNT_BOTH = "report `wins` and `losses`, or `wins` and `games`, through `summary`, `outputs` or result.json"
+MISSING_LOSSES_ADVICE = "report `wins` and `losses`, or `wins` and `games`, through `summary`, `outputs` or result.json"
 
 _OOM = re.compile(
     r"OutOfMemoryError|MemoryError\b|can't allocate memory|Cannot allocate memory|bad_alloc"
@@ -96,14 +96,14 @@ _CUDA = re.compile(
 )
 #: Signals that result from a fault in the program. Other signals are sent explicitly, by the program or another
 #: process.
-_CRASHES = frozenset(
+_CRASH_SIGNALS = frozenset(
     {
         signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL, signal.SIGBUS, signal.SIGSYS, signal.SIGTRAP,
         signal.SIGPIPE, signal.SIGALRM, signal.SIGXCPU, signal.SIGXFSZ,
     }
 )  # fmt: skip
 #: Signals that are recognized in an exit code of 128 + the signal number.
-_PASSED_ON = _CRASHES | {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM}
+_EXIT_CODE_SIGNALS = _CRASH_SIGNALS | {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM}
 #: Launch errors that a retry cannot fix, such as a template command that does not exist or is not executable.
 _NO_PROGRAM = re.compile(rf"\[Errno ({errno.ENOENT}|{errno.EACCES}|{errno.ENOEXEC}|{errno.ENOTDIR}|{errno.E2BIG})\]")
 _INFRASTRUCTURE = re.compile(r"No space left on device|Input/output error|Stale file handle|Disk quota exceeded")
@@ -182,15 +182,17 @@ def judge(
             return Failure("stopped", "the job was asked to stop; its shim was killed before recording an exit code")
         return Failure("infrastructure", "another process killed the job's shim, so the job was terminated")
     succeeded = has_succeeded(ended, template)
-    failure = _failed(ended, template, stderr, notice)
+    failure = _classify_failure(ended, template, stderr, notice)
     if failure.error_class == "user" and stdout:
         # Some programs print hardware errors to stdout, and only library warnings to stderr.
         failure = min(
-            failure, _failed(ended, template, stdout, notice), key=lambda candidate: candidate.error_class == "user"
+            failure,
+            _classify_failure(ended, template, stdout, notice),
+            key=lambda candidate: candidate.error_class == "user",
         )
     stopped = was_stopped(ended, stop_cause)
     if succeeded or (result is not None and (stopped or code == TERMINATED)):
-        checked = _checked(result, work, template, code, absent, whole=succeeded and not stopped)
+        checked = _validate_result(result, work, template, code, absent, whole=succeeded and not stopped)
         if isinstance(checked, Success):
             # A program that was stopped has only a partial result.
             return checked if succeeded else replace(checked, stopped=True)
@@ -199,7 +201,7 @@ def judge(
     if stopped:
         if ended.cause == "lease" and not stop_cause:
             return Failure("infrastructure", "the job's lease expired while the cluster was unreachable", code)
-        return Failure("stopped", summarize(f"the job was asked to stop; {_how(ended)}", stderr), code)
+        return Failure("stopped", summarize(f"the job was asked to stop; {_describe_exit(ended)}", stderr), code)
     return failure
 
 
@@ -222,10 +224,10 @@ def class_of_signal(number: int, *, notice: bool, out_of_memory: bool) -> str:
     """
     if number == signal.SIGKILL and out_of_memory:
         return "oom"
-    return "preempted" if notice and number and number not in _CRASHES else "user"
+    return "preempted" if notice and number and number not in _CRASH_SIGNALS else "user"
 
 
-def is_below_out(path: str) -> bool:
+def is_inside_out_dir(path: str) -> bool:
     """Return whether an output's path stays inside out/."""
     pure = PurePosixPath(path)
     return not pure.is_absolute() and ".." not in pure.parts and str(pure) not in ("", ".")
@@ -236,7 +238,7 @@ def exit_code_of(ended: ExitRecord) -> int:
     return ended.code or (128 + ended.signal if ended.signal else 0)
 
 
-def fails_over_cuda(error_class: str, error: str) -> bool:
+def may_be_gpu_fault(error_class: str, error: str) -> bool:
     """Return whether the GPU may have caused a failure. On a faulty GPU, correct code can raise CUDA usage errors."""
     return error_class == "cuda" or (error_class == "user" and _MISUSE.search(error) is not None)
 
@@ -244,7 +246,7 @@ def fails_over_cuda(error_class: str, error: str) -> bool:
 def signal_of(ended: ExitRecord) -> int:
     """Return the signal that terminated a program or that its exit code encodes, or 0 if there is none."""
     encoded_signal = ended.code - 128
-    return ended.signal or (encoded_signal if encoded_signal in _PASSED_ON else 0)
+    return ended.signal or (encoded_signal if encoded_signal in _EXIT_CODE_SIGNALS else 0)
 
 
 def has_succeeded(ended: ExitRecord, template: Template) -> bool:
@@ -262,7 +264,7 @@ def may_have_result(ended: ExitRecord, template: Template, stop_cause: str) -> b
     return has_succeeded(ended, template) or was_stopped(ended, stop_cause) or exit_code_of(ended) == TERMINATED
 
 
-def _checked(
+def _validate_result(
     result: bytes | None, work: Work, template: Template, exit_code: int, absent: str, *, whole: bool
 ) -> Success | Failure:
     def no_output(text: str) -> Failure:
@@ -277,7 +279,7 @@ def _checked(
     except UNDECODABLE as error:
         return no_output(f"invalid result.json: {error}")
     for output in result_file.outputs:
-        if not is_below_out(output.path):
+        if not is_inside_out_dir(output.path):
             return no_output(f"result.json lists the output {output.path!r}, which is outside out/")
     kinds = {output.kind for output in result_file.outputs}
     missing = [kind for kind in template.require_outputs if kind not in kinds]
@@ -295,9 +297,12 @@ def _checked(
     if a and b and not result_file.tally:
         if lacks_losses(result_file.counts):
             return no_output(
-                f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; {COUNT_BOTH}"
+                f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; "
+                f"{MISSING_LOSSES_ADVICE}"
             )
-        result_file = _with_tally(result_file, int(board_of(work.spec.config).get("players", "2")), template.seats_a)
+        result_file = _with_tally(
+            result_file, int(parse_config_key(work.spec.config).get("players", "2")), template.seats_a
+        )
     has_match_games = any(t.games for t in result_file.tally)
     # A count of zero (such as 0 errors) is a valid result from a completed program, but not from a stopped program.
     has_counts = any(result_file.counts.values()) or (result_file.counts and whole and not result_file.stopped)
@@ -308,7 +313,7 @@ def _checked(
         if not a or not b:
             return Failure("user", "a match result requires the work item parameters participant_a and participant_b")
         match = MatchResult(a, b, tuple(t for t in result_file.tally if t.games), result_file.histogram)
-    metrics = {name: _text(v) for name, v in result_file.metrics.items()}
+    metrics = {name: _format_metric(v) for name, v in result_file.metrics.items()}
     return Success(result_file.counts, metrics, result_file.outputs, match, result_file.stopped, exit_code)
 
 
@@ -343,7 +348,7 @@ def _with_tally(value: ResultFile, players: int, seats_a: int | str | None) -> R
     return structs.replace(value, tally=(Tally(1, players - 1, *first_side), Tally(players - 1, 1, *second_side)))
 
 
-def _text(value: str | int | float | bool | None) -> str:
+def _format_metric(value: str | int | float | bool | None) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if value is None:
@@ -351,16 +356,18 @@ def _text(value: str | int | float | bool | None) -> str:
     return value[:4096] if isinstance(value, str) else repr(value)
 
 
-def _failed(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> Failure:
-    description, signal_number = _how(ended), signal_of(ended)
-    error_class = _class_of(ended, template, last_output, notice)
-    if error_class == "user" and signal_number and signal_number not in _CRASHES:
+def _classify_failure(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> Failure:
+    description, signal_number = _describe_exit(ended), signal_of(ended)
+    error_class = _error_class(ended, template, last_output, notice)
+    if error_class == "user" and signal_number and signal_number not in _CRASH_SIGNALS:
         description += UNKNOWN_SENDER
     error = summarize(description, last_output)
-    return Failure(error_class, f"{error}\n{MORE_MEMORY}" if error_class == "oom" else error, exit_code_of(ended))
+    return Failure(
+        error_class, f"{error}\n{OUT_OF_MEMORY_ADVICE}" if error_class == "oom" else error, exit_code_of(ended)
+    )
 
 
-def _class_of(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> str:
+def _error_class(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> str:
     if ended.cause == "spawn":
         # An error without an errno does not come from the OS. It means that a command argument is invalid.
         return "user" if _NO_PROGRAM.search(ended.error) or "[Errno" not in ended.error else "infrastructure"
@@ -385,7 +392,7 @@ def _class_of_output(last_output: str) -> str:
     return "infrastructure" if _INFRASTRUCTURE.search(last_output) else "user"
 
 
-def _how(ended: ExitRecord) -> str:
+def _describe_exit(ended: ExitRecord) -> str:
     if ended.cause == "spawn":
         return ended.error
     if ended.oom:

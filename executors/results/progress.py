@@ -10,7 +10,7 @@ from pathlib import Path
 import regex
 
 from executors.jobs import output_patterns
-from executors.results.collect import MAX_QUOTED, match_files
+from executors.results.collect import MAX_QUOTED_CHARS, match_files
 from executors.text import numbers, terminal
 from executors.types import Progress
 from statemachine.settings.templates import Template
@@ -18,14 +18,14 @@ from statemachine.settings.templates import Template
 #: Only this many of the most recent bytes of new output are read per poll.
 WINDOW_BYTES = 256 * 1024
 #: Maximum number of bytes read from a line-counted file per poll. The next poll reads the rest.
-STRIDE_BYTES = 32 * 1024 * 1024
+MAX_READ_BYTES = 32 * 1024 * 1024
 #: Time limit per poll for searching for a matching line.
-LOOK_S = 0.25
+SEARCH_TIMEOUT_S = 0.25
 #: The suffix of a named regex group that captures the target value of a count.
 TARGET = "_total"
 
 
-def _no_count(name: str, text: str, line: str) -> str:
+def _invalid_count_message(name: str, text: str, line: str) -> str:
     """Return the error message for a progress value that is not a whole number.
 
     Return an empty string if the value is merely too large, such as a timestamp.
@@ -34,7 +34,10 @@ def _no_count(name: str, text: str, line: str) -> str:
     if number is not None and number.digits.isdecimal() and number.unit != "%":
         return ""
     remedy = "change the template's `progress` pattern or the program's output"
-    return f"the {name} count {text[:MAX_QUOTED]!r} is not a whole number, in the line {line[:MAX_QUOTED]!r}; {remedy}"
+    return (
+        f"the {name} count {text[:MAX_QUOTED_CHARS]!r} is not a whole number, "
+        f"in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}"
+    )
 
 
 class ProgressReader:
@@ -51,7 +54,7 @@ class ProgressReader:
         # A file belongs to the first rule that it matches, so keep every rule up to the last line-counting rule.
         last = max((n for n, rule in enumerate(template.outputs) if rule.count == "lines"), default=-1)
         self._rules = template.outputs[: last + 1]
-        self._read_to: dict[Path, int] = {}
+        self._read_offsets: dict[Path, int] = {}
         self._lines: dict[Path, int] = {}
         self._last: Progress | None = None
         #: The reason why a line that matches the pattern yielded no progress. Empty if there is no such problem.
@@ -74,7 +77,7 @@ class ProgressReader:
                 line_counts[rule.unit] += sum(self._count_new_lines(path) for path in files)
         counts |= +line_counts
         if self._pattern is not None:
-            for name, value in self._newest(self._pattern).items():
+            for name, value in self._latest_counts(self._pattern).items():
                 is_target = name.endswith(TARGET)
                 (total if is_target else counts)[name.removesuffix(TARGET) if is_target else name] = value
         progress = Progress(counts, total)
@@ -83,43 +86,45 @@ class ProgressReader:
         self._last = progress
         return progress
 
-    def _newest(self, pattern: regex.Pattern[str]) -> dict[str, int]:
+    def _latest_counts(self, pattern: regex.Pattern[str]) -> dict[str, int]:
         for name in ("stdout.log", "stderr.log"):
-            lines = output_patterns.lines(pattern, self._added(self._folder / name).decode("utf-8", "replace"))
-            if match := output_patterns.newest(pattern, lines, LOOK_S):
+            lines = output_patterns.lines(
+                pattern, self._read_new_output(self._folder / name).decode("utf-8", "replace")
+            )
+            if match := output_patterns.last_match(pattern, lines, SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text}
                 counts = {name: count for name, text in groups.items() if (count := numbers.count(text)) is not None}
-                errors = [_no_count(k, v, match.string) for k, v in groups.items() if k not in counts]
+                errors = [_invalid_count_message(k, v, match.string) for k, v in groups.items() if k not in counts]
                 if all(name.endswith(TARGET) for name in counts):
                     self.unread = next(filter(None, errors), "")
                 return counts
         return {}
 
-    def _added(self, path: Path) -> bytes:
+    def _read_new_output(self, path: Path) -> bytes:
         """Return the most recent new output, up to the last complete line or progress bar update."""
         data, start = self._tail(path, newest=True)
         end = terminal.complete(data)
-        self._read_to[path] = start + end
+        self._read_offsets[path] = start + end
         return data[:end]
 
     def _count_new_lines(self, path: Path) -> int:
         """Return the number of complete lines in a file, reading only the bytes added since the last poll."""
-        previous_offset = self._read_to.get(path, 0)
+        previous_offset = self._read_offsets.get(path, 0)
         data, start = self._tail(path, newest=False)
         if start < previous_offset:
             self._lines[path] = 0  # The file was truncated.
         self._lines[path] = self._lines.get(path, 0) + data.count(b"\n")
-        self._read_to[path] = start + len(data)
+        self._read_offsets[path] = start + len(data)
         return self._lines[path]
 
     def _tail(self, path: Path, newest: bool) -> tuple[bytes, int]:
         """Return the bytes added to a file since the last poll, up to a size limit, and their offset."""
-        offset = self._read_to.get(path, 0)
+        offset = self._read_offsets.get(path, 0)
         with contextlib.suppress(OSError), path.open("rb") as file:
             size = os.fstat(file.fileno()).st_size
             offset = 0 if size < offset else offset
             if newest:
                 offset = max(offset, size - WINDOW_BYTES)
             file.seek(offset)
-            return file.read(min(size - offset, STRIDE_BYTES)), offset
+            return file.read(min(size - offset, MAX_READ_BYTES)), offset
         return b"", offset

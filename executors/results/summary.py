@@ -10,27 +10,27 @@ from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 
 #: Names that are always counts, so 256.0 and 12.5k become integers. Under other names, such values may be metrics.
-COUNTED = frozenset({"games", "positions", "wins", "losses", "draws"})
+COUNT_NAMES = frozenset({"games", "positions", "wins", "losses", "draws"})
 
 
-class Figures(NamedTuple):
+class SummaryValues(NamedTuple):
     counts: dict[str, int]
     #: Plain numbers are normalized to Python notation. Other values, including numbers with a unit, are kept as
     #: printed.
     metrics: dict[str, str]
 
 
-def figures(groups: Mapping[str, str], required: Collection[str] = ()) -> Figures:
+def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> SummaryValues:
     """Split a match's named groups into counts and metrics. `required` lists additional names that are counts."""
     parsed = {name: numbers.read(text) for name, text in groups.items()}
     # If the line contains a value such as 0,01, the comma in 1,234 may also be a decimal separator.
     has_decimal_comma = any(number.comma for number in parsed.values() if number)
-    values = Figures({}, {})
+    values = SummaryValues({}, {})
     for name, text in groups.items():
         number, count = parsed[name], numbers.count(text)
-        if count is not None and (name in COUNTED or name in required):
+        if count is not None and (name in COUNT_NAMES or name in required):
             values.counts[name] = count
-        elif number is None or number.unit or (number.otherwise and (has_decimal_comma or "." in text)):
+        elif number is None or number.unit or (number.alternative and (has_decimal_comma or "." in text)):
             values.metrics[name] = text
         elif count is not None and number.digits.isdecimal():
             values.counts[name] = count
@@ -39,7 +39,7 @@ def figures(groups: Mapping[str, str], required: Collection[str] = ()) -> Figure
     return values
 
 
-def needed(item: AddWork, template: Template) -> frozenset[str]:
+def required_counts(item: AddWork, template: Template) -> frozenset[str]:
     """Return the names of the counts that must be valid whole numbers if a work item's program prints them."""
     names = {*template.require_counts}
     if item.work_type == "selfplay":

@@ -15,7 +15,7 @@ from pathlib import Path
 
 _FORBIDDEN = "user {user} cannot access {path}; run as its owner, or grant that user read and write permission"
 #: Message templates that state the problem and its fix, by errno.
-_TROUBLES = {
+_MESSAGES = {
     errno.ENOSPC: "the disk is full; free up disk space",
     errno.EDQUOT: "user {user} has exceeded the disk quota; free up disk space or raise the quota",
     errno.EROFS: "the disk is read-only; check `dmesg` for a disk failure and make the disk writable again",
@@ -28,11 +28,11 @@ _TROUBLES = {
     errno.EIO: "the disk reported an I/O error; check `dmesg` and replace the disk if it is failing",
 }
 #: Errors treated as disk problems even without a file name: sockets cannot cause them, or they block all I/O.
-_OF_DISKS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG, errno.EMFILE, errno.ENFILE})
+_DISK_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG, errno.EMFILE, errno.ENFILE})
 
-_SQLITE_DAMAGE = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
+_SQLITE_CORRUPTION_CODES = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
 #: The errno for each extended or primary SQLite result code. For other codes, SQLite does not expose the OS error.
-_SQLITE_NUMBERS = {
+_SQLITE_ERRNOS = {
     sqlite3.SQLITE_FULL: errno.ENOSPC,
     sqlite3.SQLITE_BUSY: errno.EBUSY,
     sqlite3.SQLITE_LOCKED: errno.EBUSY,
@@ -47,14 +47,14 @@ _PROBE_BYTES = 1 << 20
 _SQLITE_FILES = 4
 
 
-class DiskTrouble(Exception):  # noqa: N818 - a state of the disk
+class DiskError(Exception):
     """A disk problem. The message describes the problem and its fix."""
 
     def __init__(self, number: int, path: Path, fallback_message: str) -> None:
         """Build the message for the errno `number`. `fallback_message` is used if the errno has no message template."""
         self.number = number
         self.path = path
-        text = _TROUBLES.get(number, "{fallback}")
+        text = _MESSAGES.get(number, "{fallback}")
         super().__init__(text.format(user=os.geteuid(), path=path, fallback=fallback_message))
 
     @property
@@ -62,29 +62,29 @@ class DiskTrouble(Exception):  # noqa: N818 - a state of the disk
         return self.number in (errno.ENOSPC, errno.EDQUOT)
 
     @property
-    def passes(self) -> bool:
+    def is_transient(self) -> bool:
         """Whether the problem can be temporary, unlike a hardware failure, so that a node may wait for it to clear."""
-        return self.number in _TROUBLES and self.number != errno.EIO
+        return self.number in _MESSAGES and self.number != errno.EIO
 
 
-def is_damage(error: Exception) -> bool:
+def is_corruption(error: Exception) -> bool:
     """Return whether a SQLite error means that the database file is corrupt."""
-    return _sqlite_code(error) & 0xFF in _SQLITE_DAMAGE
+    return _sqlite_code(error) & 0xFF in _SQLITE_CORRUPTION_CODES
 
 
-def trouble_with(path: Path, error: Exception) -> DiskTrouble:
+def diagnose_error(path: Path, error: Exception) -> DiskError:
     """Diagnose why a file could not be used, given an OSError or a sqlite3.Error other than corruption."""
     if isinstance(error, OSError):
-        return DiskTrouble(error.errno or 0, Path(str(error.filename or path)), error.strerror or str(error))
+        return DiskError(error.errno or 0, Path(str(error.filename or path)), error.strerror or str(error))
     code = _sqlite_code(error)
     for candidate_code in (code, code & 0xFF):
-        if candidate_code in _SQLITE_NUMBERS:
-            return DiskTrouble(_SQLITE_NUMBERS[candidate_code], path, str(error))
+        if candidate_code in _SQLITE_ERRNOS:
+            return DiskError(_SQLITE_ERRNOS[candidate_code], path, str(error))
     assumed_errno = _SQLITE_GUESSES.get(code, _SQLITE_GUESSES.get(code & 0xFF, 0))
-    return find_trouble(path) or DiskTrouble(assumed_errno, path, str(error))
+    return probe_disk(path) or DiskError(assumed_errno, path, str(error))
 
 
-def find_trouble(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskTrouble | None:
+def probe_disk(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskError | None:
     """Check that a SQLite database can be opened and that its disk has `free_bytes` free. Return any problem."""
     probed_path = path
     with ExitStack() as open_files:  # Keep all files open at the same time, as SQLite does.
@@ -98,7 +98,7 @@ def find_trouble(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskTrouble | No
             file = open_files.enter_context(tempfile.TemporaryFile(dir=probed_path))
             _allocate(file.fileno(), free_bytes)
         except OSError as error:
-            return DiskTrouble(error.errno or 0, probed_path, error.strerror or str(error))
+            return DiskError(error.errno or 0, probed_path, error.strerror or str(error))
     return None
 
 
@@ -112,15 +112,15 @@ def _allocate(descriptor: int, size: int) -> None:
         size -= os.write(descriptor, bytes(min(size, 1 << 20)))
 
 
-def trouble_behind(error: BaseException, path: Path) -> DiskTrouble | None:
+def find_disk_cause(error: BaseException, path: Path) -> DiskError | None:
     """Return the disk problem that caused an error, or None. `path` is used if the error has no file name."""
     cause: BaseException | None = error
     while cause is not None:
-        if isinstance(cause, DiskTrouble):
+        if isinstance(cause, DiskError):
             return cause
         cause = cause.__cause__
-    if isinstance(error, OSError) and (error.filename is not None or error.errno in _OF_DISKS):
-        return trouble_with(path, error)
+    if isinstance(error, OSError) and (error.filename is not None or error.errno in _DISK_ERRNOS):
+        return diagnose_error(path, error)
     return None
 
 

@@ -23,11 +23,11 @@ log = logging.getLogger(__name__)
 WRITE_BYTES = 2 * 1024 * 1024
 
 #: The file offset at which a byte stream starts, and the stream itself.
-Rest = tuple[int, AsyncIterator[bytes]]
+OffsetStream = tuple[int, AsyncIterator[bytes]]
 #: Opens a byte stream at the given file offset. A source may start at offset 0 instead.
-Source = Callable[[int], AbstractAsyncContextManager[Rest]]
+Source = Callable[[int], AbstractAsyncContextManager[OffsetStream]]
 #: Runs a blocking call in a worker thread, like `asyncio.to_thread`.
-Run = Callable[..., Awaitable[Any]]
+ThreadRunner = Callable[..., Awaitable[Any]]
 
 
 class SourceFailed(BlobError):  # noqa: N818
@@ -45,7 +45,7 @@ class Download:
     #: The expected size, above which data is rejected. If 0, the size is unknown and an old partial file is not
     #: resumed.
     size_bytes: int
-    run: Run
+    run: ThreadRunner
     limiter: RateLimiter = field(default_factory=RateLimiter)
     #: The current size of the partial file.
     arrived_bytes: int = 0
@@ -85,7 +85,7 @@ class Download:
                 try:
                     async with source(offset) as (start_offset, chunks):
                         file = file or await self.run(HashedFile, self.path, self.size_bytes)
-                        await self.run(file.go_on_at, start_offset)
+                        await self.run(file.resume_at, start_offset)
                         await write_all(chunks, partial(self._write, file), self.run, self.limiter)
                     return file.digest()
                 except SourceFailed as error:
@@ -108,7 +108,10 @@ class Download:
 
 
 async def write_all(
-    chunks: AsyncIterator[bytes], write: Callable[[bytearray], None], run: Run, limiter: RateLimiter = RateLimiter()
+    chunks: AsyncIterator[bytes],
+    write: Callable[[bytearray], None],
+    run: ThreadRunner,
+    limiter: RateLimiter = RateLimiter(),
 ) -> None:
     """Write chunks in a worker thread while more arrive. If the stream fails, the received bytes are still written."""
     buffer = bytearray()
@@ -131,13 +134,13 @@ async def write_all(
             await run(write, buffer)
 
 
-def rest_headers(offset: int) -> dict[str, str]:
+def resume_headers(offset: int) -> dict[str, str]:
     """Return the HTTP headers that request a file uncompressed, starting at the given byte offset."""
     return {"accept-encoding": "identity"} | ({"range": f"bytes={offset}-"} if offset else {})
 
 
-def rest_in(response: httpx.Response, offset: int) -> Rest:
-    """Return the start offset and byte stream of a successful response to `rest_headers`. Raises BlobError."""
+def response_stream(response: httpx.Response, offset: int) -> OffsetStream:
+    """Return the start offset and byte stream of a successful response to `resume_headers`. Raises BlobError."""
     if response.status_code != httpx.codes.PARTIAL_CONTENT:
         offset = 0
     elif not response.headers.get("content-range", "").startswith(f"bytes {offset}-"):

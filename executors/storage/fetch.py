@@ -26,7 +26,7 @@ import httpx
 
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
-from executors.storage.download import Download, Rest, Source, rest_headers, rest_in
+from executors.storage.download import Download, OffsetStream, Source, response_stream, resume_headers
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
@@ -39,10 +39,10 @@ Holder = tuple[str, str]
 #: A request header that signals that the client can try other holders, so a holder that has sent its share may decline.
 SPREAD_HEADER = "ringrift-spread"
 #: A fetch fails after this many rounds in which no holder delivered the file.
-ROUNDS = 3
-LONGEST_PAUSE_S = 5.0
+MAX_FETCH_ROUNDS = 3
+MAX_RETRY_DELAY_S = 5.0
 #: A holder that sent a corrupt copy is not asked for that file again for this long.
-WRONG_BYTES_S = 600.0
+CORRUPT_HOLDER_EXCLUSION_S = 600.0
 
 
 class BusyError(BlobError):
@@ -80,7 +80,7 @@ class ObjectStore(Protocol):
     #: The store's name in lists of holders, which is also the label of the nodes that can access it.
     name: str
 
-    def open(self, digest: str, have: int) -> AbstractAsyncContextManager[Rest]:
+    def open(self, digest: str, have: int) -> AbstractAsyncContextManager[OffsetStream]:
         """Open a file as a download `Source`, skipping its first `have` bytes. Raises NotStored."""
         ...
 
@@ -156,7 +156,7 @@ class Transfers:
     fetched_bytes: int = 0
     fetched_files: int = 0
     #: Downloads in progress, by digest.
-    under_way: dict[str, Download] = field(default_factory=dict)
+    active_downloads: dict[str, Download] = field(default_factory=dict)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
 
     async def fetch(self, item: ResolvedInput, again: Callable[[], Awaitable[ResolvedInput]]) -> Path:
@@ -177,9 +177,11 @@ class Transfers:
                     pause = error.retry_after_s * self.rng.uniform(0.5, 1.0)
                 else:
                     attempt += 1
-                    if attempt >= ROUNDS and (not error.unreachable or elapsed_s > self.timeouts.unreachable_s):
+                    if attempt >= MAX_FETCH_ROUNDS and (
+                        not error.unreachable or elapsed_s > self.timeouts.unreachable_s
+                    ):
                         raise
-                    pause = Backoff(self.timeouts.pause_s, LONGEST_PAUSE_S).pause_s(attempt)
+                    pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).pause_s(attempt)
             await asyncio.sleep(pause)
             item = await again()
 
@@ -195,17 +197,19 @@ class Transfers:
             if path is None:
                 partial_path = self.blobs.partial / f"fetch-{digest}"
                 async with self._slots:
-                    download = self.under_way[digest] = Download(partial_path, size_bytes, self.blobs.run, self.limiter)
+                    download = self.active_downloads[digest] = Download(
+                        partial_path, size_bytes, self.blobs.run, self.limiter
+                    )
                     try:
-                        path = await self._from_any(digest, holders, store_nodes)
+                        path = await self._from_any_source(digest, holders, store_nodes)
                     finally:
                         self.fetched_bytes += download.received_bytes
-                        del self.under_way[digest]
+                        del self.active_downloads[digest]
                 self.arrived.add(digest)
                 self.to_report.set()
             return path
 
-    async def _from_any(self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]) -> Path:
+    async def _from_any_source(self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]) -> Path:
         errors: list[str] = []
         try:
             return await self._from_holders(digest, self._order(digest, holders), errors)
@@ -219,7 +223,7 @@ class Transfers:
                 return path
         elif others := self._order(digest, store_nodes):
             return await self._from_holders(digest, others, errors)
-        raise FetchFailed(_failure(digest, errors), unreachable=unreachable)
+        raise FetchFailed(_failure_message(digest, errors), unreachable=unreachable)
 
     async def _from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
         retry_delays_s: list[float] = []
@@ -234,7 +238,7 @@ class Transfers:
                 unreachable.append(name)
                 continue
             try:
-                return await self._from_one(digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"}))
+                return await self._from_source(digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"}))
             except BusyError as error:
                 retry_delays_s.append(error.retry_after_s)
                 busy_holders.append((name, address))
@@ -249,12 +253,12 @@ class Transfers:
             # The only reachable holder declined in favor of unreachable holders. Retry without the spread header.
             ((name, address),) = busy_holders
             try:
-                return await self._from_one(digest, name, partial(self._ask, digest, address, {}))
+                return await self._from_source(digest, name, partial(self._ask, digest, address, {}))
             except BusyError:
                 pass
             except (httpx.HTTPError, BlobError) as error:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
-        raise FetchFailed(_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
+        raise FetchFailed(_failure_message(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
     def _order(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
         def rank(holder: Holder) -> bytes:
@@ -263,24 +267,26 @@ class Transfers:
         return sorted((h for h in holders if h[0] != self.peer), key=rank)
 
     @asynccontextmanager
-    async def _ask(self, digest: str, address: str, headers: Mapping[str, str], offset: int) -> AsyncIterator[Rest]:
+    async def _ask(
+        self, digest: str, address: str, headers: Mapping[str, str], offset: int
+    ) -> AsyncIterator[OffsetStream]:
         """Request a file from a holder, as a download `Source`. Raises BlobError, BusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
-        async with self.http.stream("GET", url, headers={**rest_headers(offset), **headers}) as response:
+        async with self.http.stream("GET", url, headers={**resume_headers(offset), **headers}) as response:
             if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
                 raise BusyError(_retry_after_s(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
                 raise BlobError(f"GET {url} returned HTTP {response.status_code}")
-            yield rest_in(response, offset)
+            yield response_stream(response, offset)
 
-    async def _from_one(self, digest: str, name: str, source: Source) -> Path:
-        download = self.under_way[digest]
+    async def _from_source(self, digest: str, name: str, source: Source) -> Path:
+        download = self.active_downloads[digest]
         try:
             await download.fetch(digest, source)
         except (FileTooLarge, WrongDigest):
             log.error("event=wrong_bytes digest=%s holder=%s", digest, name)
             self.wrong.add((digest, name))
-            self._excluded_until_s[digest, name] = self.clock_s() + WRONG_BYTES_S
+            self._excluded_until_s[digest, name] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
             self.to_report.set()
             raise
         await self.blobs.run(self.blobs.add_verified, download.path, digest)
@@ -290,7 +296,7 @@ class Transfers:
 
     async def _from_object_store(self, object_store: ObjectStore, digest: str, errors: list[str]) -> Path | None:
         try:
-            return await self._from_one(digest, object_store.name, partial(object_store.open, digest))
+            return await self._from_source(digest, object_store.name, partial(object_store.open, digest))
         except NotStored as error:
             errors.append(str(error))
             self.absent.add(digest)
@@ -302,5 +308,5 @@ class Transfers:
         return None
 
 
-def _failure(digest: str, errors: Sequence[str]) -> str:
+def _failure_message(digest: str, errors: Sequence[str]) -> str:
     return f"cannot fetch artifact {digest}: " + ("; ".join(errors) or "no live node has a copy")

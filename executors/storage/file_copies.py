@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 #: The header at the start of every SQLite database.
-SQLITE = b"SQLite format 3\0"
+SQLITE_HEADER = b"SQLite format 3\0"
 
 
 class NotInstalled(Exception):  # noqa: N818
@@ -62,7 +62,7 @@ def link_or_copy_input(source: Path, target: Path) -> None:
     missing table. Through a hard link, that would corrupt the stored artifact.
     """
     with source.open("rb") as file:
-        is_database = file.read(len(SQLITE)) == SQLITE
+        is_database = file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
     if is_database:
         _copy(source, target)
     else:

@@ -69,16 +69,16 @@ class RateLimiter:
         self._clock_s = clock_s
         self._sleep = sleep
         #: The time by which all bytes admitted so far will have been sent at the configured rate.
-        self._paid_s = 0.0
+        self._next_free_s = 0.0
 
     async def take(self, size_bytes: int) -> None:
         """Wait until another `size_bytes` can be transferred without exceeding the rate."""
         if self.bytes_per_s <= 0:
             return
         now = self._clock_s()
-        self._paid_s = max(self._paid_s, now) + size_bytes / self.bytes_per_s
-        if self._paid_s > now:
-            await self._sleep(self._paid_s - now)
+        self._next_free_s = max(self._next_free_s, now) + size_bytes / self.bytes_per_s
+        if self._next_free_s > now:
+            await self._sleep(self._next_free_s - now)
 
 
 class RunningUpload:
@@ -118,12 +118,12 @@ class UploadLimiter:
         If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
         """
         allowed = self.sending < rules.uploads_per_holder and not (
-            spread and self._shared(digest, size_bytes, others, rules)
+            spread and self._has_sent_share(digest, size_bytes, others, rules)
         )
         self.refused += not allowed
         return allowed
 
-    def _shared(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
+    def _has_sent_share(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
         """Return whether this node has sent its share of a file's copies, and other nodes have or will soon have it."""
         now = self._clock_s()
         finished_uploads = self._sent.get(digest, deque())
@@ -149,9 +149,9 @@ class UploadLimiter:
                 self._sent.setdefault(digest, deque(maxlen=1_000)).append((self._clock_s(), upload.sent_bytes))
             if not self._sending[digest]:
                 del self._sending[digest]
-            self._forget()
+            self._prune_history()
 
-    def _forget(self) -> None:
+    def _prune_history(self) -> None:
         """Drop the history of files that have not been uploaded recently, once the history is large."""
         if len(self._sent) > 10_000:
             cutoff_s = self._clock_s() - WINDOW_S

@@ -70,11 +70,11 @@ class StoreOwnership:
             record = _metadata_of(self._blobs.location(digest))
             if record is not None and record.cluster_id != cluster_id:
                 return True
-            return record is None and owner != cluster_id and digest not in self._blobs.undescribed
+            return record is None and owner != cluster_id and digest not in self._blobs.awaiting_metadata
 
         return set(filter(is_foreign, digests))
 
-    def set_aside(self, digests: Iterable[str]) -> None:
+    def move_to_orphans(self, digests: Iterable[str]) -> None:
         """Move files and their metadata to the orphans directory."""
         owner, directory = self.owner(), self._blobs.orphans
         directory.mkdir(exist_ok=True)
@@ -90,7 +90,7 @@ class StoreOwnership:
         sync_directory(directory)
         sync_directory(self._blobs.root)
 
-    def take_back(self, digests: Iterable[str]) -> None:
+    def restore_orphans(self, digests: Iterable[str]) -> None:
         """Move orphans that the cluster now lists back into the store."""
         for digest in digests:
             self._blobs.move_in(self._blobs.orphans / digest, digest)

@@ -18,7 +18,7 @@ from executors.storage.file_copies import remove_tree
 
 #: The modification time of every archived file. It is not 0, because zip tools reject manually extracted files that are
 #: dated before 1980.
-_TIME_S = 946_684_800
+_FIXED_MTIME_S = 946_684_800
 _CHUNK_BYTES = 1024 * 1024
 
 
@@ -40,10 +40,10 @@ def pack(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
 
 def _add(tar: tarfile.TarFile, root: Path, path: str) -> None:
     member, source = tarfile.TarInfo(path), root / path
-    member.mtime = _TIME_S
+    member.mtime = _FIXED_MTIME_S
     if source.is_symlink():
         link_target = source.readlink()
-        if leads_out(root, source):
+        if points_outside(root, source):
             raise BadTree(f"{path} is a link to {link_target}, which is outside of {root}")
         if link_target.is_absolute():
             link_target = Path(os.path.relpath(os.path.realpath(source), os.path.realpath(source.parent)))
@@ -96,11 +96,11 @@ def _unpack(tar: tarfile.TarFile, folder: Path) -> None:
     for target, link_target in links:
         target.symlink_to(link_target)
     for target, link_target in links:
-        if leads_out(folder, target):
+        if points_outside(folder, target):
             raise BadTree(f"{target.relative_to(folder)} is a link to {link_target}, which is outside the archive")
 
 
-def leads_out(root: Path, link: Path) -> bool:
+def points_outside(root: Path, link: Path) -> bool:
     """Return whether a link resolves to a location outside `root`, following any intermediate links."""
     real_root = os.path.realpath(root)
     return os.path.commonpath([real_root, os.path.realpath(link)]) != real_root

@@ -37,9 +37,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 #: How long corrupt copies are kept in quarantine.
-QUARANTINE_S = 7 * 86_400.0
+QUARANTINE_RETENTION_S = 7 * 86_400.0
 #: Partial files are kept at least this long, so that their transfer can resume.
-PARTIAL_S = 3600.0
+PARTIAL_RETENTION_S = 3600.0
 _HEX = frozenset("0123456789abcdef")
 
 
@@ -76,11 +76,11 @@ class HashedFile:
         """Open the file for appending, with an optional size limit in bytes. A limit of None or 0 means no limit."""
         self.path = path
         self.size_bytes = 0
-        self._most = max_bytes
+        self._max_bytes = max_bytes
         self._hash = hashlib.sha256()
         self._file = path.open("a+b", buffering=0)
 
-    def go_on_at(self, size_bytes: int) -> None:
+    def resume_at(self, size_bytes: int) -> None:
         """Truncate the file to `size_bytes`, and rehash the remaining bytes unless the hash already covers them."""
         self._file.truncate(size_bytes)
         if size_bytes != self.size_bytes:
@@ -90,8 +90,8 @@ class HashedFile:
 
     def write(self, data: bytes | bytearray) -> None:
         """Append bytes. Raises FileTooLarge and OSError."""
-        if self._most and self.size_bytes + len(data) > self._most:
-            raise FileTooLarge(f"the file exceeds the size limit of {self._most} bytes")
+        if self._max_bytes and self.size_bytes + len(data) > self._max_bytes:
+            raise FileTooLarge(f"the file exceeds the size limit of {self._max_bytes} bytes")
         with memoryview(data) as view:
             written = 0
             while written < len(view):
@@ -139,7 +139,7 @@ class BlobStore:
         #: The directory for files of other clusters. They count towards the quota, but this class never deletes them.
         self.orphans = root / "orphans"
         #: Digests of files that this process has stored and whose metadata has not been written yet.
-        self.undescribed: set[str] = set()
+        self.awaiting_metadata: set[str] = set()
         #: The thread pool for hashing and writing. None selects the event loop's default executor.
         self.pool = pool
         #: The maximum total size of the store. 0 means no limit.
@@ -151,7 +151,7 @@ class BlobStore:
         self.fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._pins: Counter[str] = Counter()
         #: Held while a file is added to or removed from the store.
-        self._names = Lock()
+        self._namespace_lock = Lock()
         self._deleting: set[str] = set()
 
     async def run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -230,13 +230,13 @@ class BlobStore:
 
     def _reuse(self, digest: str) -> bool:
         """Return whether the store already has the file, and cancel any pending deletion of it."""
-        with self._names:
+        with self._namespace_lock:
             self._deleting.discard(digest)
             try:
                 self.location(digest).chmod(0o444)  # Updates the ctime, which `sweep` uses as the file's age.
             except FileNotFoundError:
                 return False
-            self.undescribed.add(digest)
+            self.awaiting_metadata.add(digest)
             return self.touch(digest) is not None
 
     def add_verified(self, partial: Path, digest: str) -> None:
@@ -248,16 +248,16 @@ class BlobStore:
         if not final.parent.is_dir():
             final.parent.mkdir(exist_ok=True)
             sync_directory(self.root)
-        with self._names:
+        with self._namespace_lock:
             self._deleting.discard(digest)
             self.taken_bytes += partial.stat().st_size
             partial.replace(final)
-            self.undescribed.add(digest)
+            self.awaiting_metadata.add(digest)
         sync_directory(final.parent)
 
     def begin_delete(self, digest: str) -> bool:
         """Start deleting a file, or return False if it is pinned. Follow with `finish_delete` or `cancel_delete`."""
-        with self._names:
+        with self._namespace_lock:
             if self._pins[digest] > 0:
                 return False
             self._deleting.add(digest)
@@ -268,7 +268,7 @@ class BlobStore:
 
         Return False, and keep the file, if it was stored or pinned again since `begin_delete`.
         """
-        with self._names:
+        with self._namespace_lock:
             if digest not in self._deleting or self._pins[digest] > 0:
                 return False
             self._deleting.discard(digest)
@@ -282,7 +282,7 @@ class BlobStore:
             path.unlink()
             self.taken_bytes -= size_bytes
         metadata_path(path).unlink(missing_ok=True)
-        self.undescribed.discard(digest)
+        self.awaiting_metadata.discard(digest)
 
     def move_in(self, source: Path, digest: str) -> None:
         """Move a file and its metadata into the store, unless the store has the file or `source` is gone.
@@ -291,23 +291,23 @@ class BlobStore:
         """
         final = self.location(digest)
         final.parent.mkdir(exist_ok=True)
-        with self._names, contextlib.suppress(FileNotFoundError):
+        with self._namespace_lock, contextlib.suppress(FileNotFoundError):
             if not final.exists():
                 source.chmod(0o444)
                 source.replace(final)
-                self.undescribed.add(digest)
+                self.awaiting_metadata.add(digest)
                 metadata_path(source).replace(metadata_path(final))
 
     def move_out(self, digest: str, target: Path) -> None:
         """Move a file out of the store, and delete its metadata."""
-        with self._names:
+        with self._namespace_lock:
             with contextlib.suppress(FileNotFoundError):
                 self.location(digest).replace(target)
             metadata_path(self.location(digest)).unlink(missing_ok=True)
-            self.undescribed.discard(digest)
+            self.awaiting_metadata.discard(digest)
 
     def cancel_delete(self, digest: str) -> None:
-        with self._names:
+        with self._namespace_lock:
             self._deleting.discard(digest)
 
     def quarantine(self, digest: str) -> Path | None:
@@ -315,7 +315,7 @@ class BlobStore:
         self._quarantine.mkdir(exist_ok=True)
         quarantine_path = self._quarantine / f"{digest}-{time.time_ns()}"
         try:
-            with self._names:
+            with self._namespace_lock:
                 self.location(digest).rename(quarantine_path)
         except FileNotFoundError:
             return None
@@ -326,19 +326,19 @@ class BlobStore:
     @contextmanager
     def pinned(self, digests: Collection[str]) -> Iterator[None]:
         """Protect files from `sweep` and eviction until the block ends."""
-        with self._names:
+        with self._namespace_lock:
             self._pins.update(digests)
         try:
             yield
         finally:
-            with self._names:
+            with self._namespace_lock:
                 self._pins.subtract(digests)
 
     def unreferenced(self, named: Collection[str], min_age_s: float) -> list[str]:
         """Return the digests of unpinned files that are not in `named` and are older than `min_age_s`. Blocks."""
-        return [path.name for path in self._files() if path.name not in named and self._spare(path, min_age_s)]
+        return [path.name for path in self._files() if path.name not in named and self._is_deletable(path, min_age_s)]
 
-    def _spare(self, path: Path, min_age_s: float) -> bool:
+    def _is_deletable(self, path: Path, min_age_s: float) -> bool:
         with contextlib.suppress(FileNotFoundError):
             return time.time() - path.stat().st_ctime >= min_age_s and self._pins[path.name] <= 0
         return False
@@ -351,16 +351,19 @@ class BlobStore:
         """
         deleted, now = [], time.time()
         for digest in unreferenced:
-            with self._names:
-                if self._spare(self.location(digest), min_age_s):
+            with self._namespace_lock:
+                if self._is_deletable(self.location(digest), min_age_s):
                     self._unlink(digest)
                     deleted.append(digest)
         for path in self.root.glob("??/*.json"):
             file = path.with_suffix("")
-            with self._names, contextlib.suppress(FileNotFoundError):
+            with self._namespace_lock, contextlib.suppress(FileNotFoundError):
                 if not file.exists() and now - path.stat().st_ctime >= min_age_s:
                     path.unlink()
-        for folder, age_s in ((self.partial, max(min_age_s, PARTIAL_S)), (self._quarantine, QUARANTINE_S)):
+        for folder, age_s in (
+            (self.partial, max(min_age_s, PARTIAL_RETENTION_S)),
+            (self._quarantine, QUARANTINE_RETENTION_S),
+        ):
             for path in folder.iterdir() if folder.is_dir() else ():
                 with contextlib.suppress(FileNotFoundError):
                     if now - path.stat().st_mtime >= age_s:

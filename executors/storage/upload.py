@@ -23,9 +23,9 @@ from statemachine.artifacts.replication import Copy
 from statemachine.errors import UNDECODABLE
 
 #: The number of bytes per request, which is the most that must be resent if a proxied connection breaks.
-PIECE_BYTES = 8 * 1024 * 1024
+CHUNK_BYTES = 8 * 1024 * 1024
 #: An upload fails after this many consecutive responses without progress.
-TRIES = 4
+MAX_STALLED_ATTEMPTS = 4
 #: A partial file that has not grown for this long no longer counts towards the limit on concurrent uploads.
 ABANDONED_S = 120.0
 
@@ -69,11 +69,11 @@ class Uploader:
         progress = self._read(await http.get(f"{url}/upload"), url)
         stalled_attempts = 0
         while not progress.stored:
-            if progress.received_bytes > copy.size_bytes or stalled_attempts >= TRIES:
+            if progress.received_bytes > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
                 raise UploadFailed(
                     f"upload of {copy.digest} to {copy.target} stalled at byte {progress.received_bytes}"
                 )
-            data = await self._piece(path, progress.received_bytes)
+            data = await self._read_chunk(path, progress.received_bytes)
             await self._transfers.limiter.take(len(data))
             offset, previous = progress.received_bytes, progress
             byte_range = f"{offset}-{offset + len(data) - 1}" if data else "*"
@@ -96,11 +96,11 @@ class Uploader:
         except UNDECODABLE as error:
             raise UploadFailed(f"{url} returned HTTP {response.status_code} with an invalid body: {error}") from error
 
-    async def _piece(self, path: Path, start: int) -> bytes:
+    async def _read_chunk(self, path: Path, start: int) -> bytes:
         def read() -> bytes:
             with path.open("rb") as file:
                 file.seek(start)
-                return file.read(PIECE_BYTES)
+                return file.read(CHUNK_BYTES)
 
         return await self._transfers.blobs.run(read)
 
@@ -142,7 +142,7 @@ class UploadReceiver:
         path = self._path(digest, sender)
         return path.stat().st_size if path.exists() else 0
 
-    def check_room(self, size_bytes: int) -> None:
+    def check_quota(self, size_bytes: int) -> None:
         """Raise QuotaExceeded if another `size_bytes` would not fit within the store's quota."""
         blobs = self._blobs
         if blobs.quota_bytes and blobs.taken_bytes + size_bytes > blobs.quota_bytes:
@@ -159,7 +159,7 @@ class UploadReceiver:
         FileTooLarge, WrongDigest and OSError.
         """
         path = self._path(digest, sender)
-        active_uploads = self._writing | await self._blobs.run(self._recent)
+        active_uploads = self._writing | await self._blobs.run(self._recent_uploads)
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
         self._writing.add(path)
@@ -167,7 +167,7 @@ class UploadReceiver:
             received_bytes = await self._blobs.run(self.received, digest, sender)
             if start != received_bytes:
                 raise WrongOffset(received_bytes)
-            self.check_room(size_bytes - received_bytes)
+            self.check_quota(size_bytes - received_bytes)
             received_bytes = await self._append(path, size_bytes, body)
             if received_bytes < size_bytes:
                 return received_bytes, False
@@ -176,7 +176,7 @@ class UploadReceiver:
         finally:
             self._writing.discard(path)
 
-    def _recent(self) -> set[Path]:
+    def _recent_uploads(self) -> set[Path]:
         """Return the partial uploads that have grown within the last `ABANDONED_S` seconds. Blocks."""
         paths, since_s = set(), time.time() - ABANDONED_S
         for path in self._blobs.partial.glob("push-*"):

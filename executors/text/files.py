@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 #: Encodings by byte order mark. UTF-32 is checked first, because its mark starts with the UTF-16 mark.
-_MARKS = {
+_BYTE_ORDER_MARKS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -32,18 +32,18 @@ _UNMARKED = {
     "utf-16-be": re.compile(rb"\0[^\0]\0[^\0]"),
 }
 #: ASCII replacements for typographic characters that word processors insert and that NFKC does not normalize.
-KEYS = str.maketrans(
+ASCII_REPLACEMENTS = str.maketrans(
     dict.fromkeys("“”„‟«»", '"') | dict.fromkeys("‘’‚‛‹›", "'") | dict.fromkeys("‐‑‒–—−", "-")  # noqa: RUF001
 )
-_BLANK = re.compile(r"[ \t\n\r]*")
+_WHITESPACE = re.compile(r"[ \t\n\r]*")
 _TOML_PLACE = re.compile(r"line (\d+), column (\d+)")
 _DECIMAL_COMMA = re.compile(r"\d,\d")
-_LAST_COMMA = re.compile(r",\s*[}\]]")
+_TRAILING_COMMA = re.compile(r",\s*[}\]]")
 _PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
 _PYTHON = re.compile(r"(True|False|None)\b")
 _VALUE = 'expected a value; strings must be enclosed in double quotes (")'
 #: Maps error messages from the JSON and TOML parsers to messages that explain the fix.
-_WORDS = {
+_PARSER_MESSAGES = {
     "Expecting property name enclosed in double quotes": 'expected a key in double quotes (")',
     "Expecting value": _VALUE,
     "Invalid value": _VALUE,
@@ -62,9 +62,9 @@ _WORDS = {
 }
 
 
-def is_marked(data: bytes) -> bool:
+def has_byte_order_mark(data: bytes) -> bool:
     """Return whether data starts with a byte order mark, which Windows editors often add."""
-    return data.startswith(tuple(_MARKS))
+    return data.startswith(tuple(_BYTE_ORDER_MARKS))
 
 
 class BadText(ValueError):  # noqa: N818
@@ -78,7 +78,7 @@ def read(path: Path) -> str:
 
 def encoding_of(data: bytes) -> str:
     """Detect a text's encoding from its first bytes."""
-    marked = next((name for mark, name in _MARKS.items() if data.startswith(mark)), "")
+    marked = next((name for mark, name in _BYTE_ORDER_MARKS.items() if data.startswith(mark)), "")
     return marked or next((name for name, pattern in _UNMARKED.items() if pattern.match(data)), "utf-8")
 
 
@@ -91,7 +91,7 @@ def decode(data: bytes, errors: str = "strict") -> str:
         valid_prefix = error.object[: error.start].decode(encoding, "replace")
         name = encoding[:6].rstrip("-").upper()
         raise BadText(
-            f"{_place(valid_prefix, len(valid_prefix))} is not valid {name}; save the file as UTF-8"
+            f"{_format_location(valid_prefix, len(valid_prefix))} is not valid {name}; save the file as UTF-8"
         ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
@@ -106,7 +106,7 @@ def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
     try:
         return list(_values(text, most))
     except json.JSONDecodeError as error:
-        _refuse(text, error.pos, error.msg, "JSON")
+        _raise_parse_error(text, error.pos, error.msg, "JSON")
     except RecursionError:
         raise BadText("brackets are nested too deeply") from None
     except BadText:
@@ -116,20 +116,20 @@ def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
 
 
 def _values(text: str, max_values: int | None) -> Iterator[Any]:
-    decoder = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number)
+    decoder = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_reject_constant)
     position = count = 0
     while position < len(text) or not count:
         if count == max_values:
             raise json.JSONDecodeError("Extra data", text, position)
-        value, position = decoder.raw_decode(text, position + _blanks(text, position))
-        position += _blanks(text, position)
+        value, position = decoder.raw_decode(text, position + _count_whitespace(text, position))
+        position += _count_whitespace(text, position)
         count += 1
         yield value
 
 
-def _blanks(text: str, position: int) -> int:
+def _count_whitespace(text: str, position: int) -> int:
     """Return the number of consecutive whitespace characters at a position."""
-    match = _BLANK.match(text, position)
+    match = _WHITESPACE.match(text, position)
     return len(match[0]) if match else 0
 
 
@@ -141,7 +141,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return members
 
 
-def _no_number(word: str) -> NoReturn:
+def _reject_constant(word: str) -> NoReturn:
     raise BadText(f"{word} is not a valid JSON number")
 
 
@@ -155,33 +155,38 @@ def parse_toml(text: str) -> dict[str, Any]:
         message, _, location = str(error).removesuffix(")").rpartition(" (at ")
         line, column = map(int, match.groups()) if (match := _TOML_PLACE.fullmatch(location)) else (0, 0)
         line_starts = [0, *(end.end() for end in re.finditer("\n", text))]
-        _refuse(text, line_starts[line - 1] + column - 1 if line else len(text.rstrip()), message, "TOML")
+        _raise_parse_error(text, line_starts[line - 1] + column - 1 if line else len(text.rstrip()), message, "TOML")
 
 
-def _refuse(text: str, position: int, message: str, file_format: str) -> NoReturn:
+def _raise_parse_error(text: str, position: int, message: str, file_format: str) -> NoReturn:
     """Raise BadText with the location and the likely cause of a parser error."""
     if not text.strip():
         raise BadText("the input is empty")
-    cause = _cause(text, position, file_format)
+    cause = _explain_mistake(text, position, file_format)
     if not cause:
-        cause = _WORDS.get(message, message[:1].lower() + message[1:])
+        cause = _PARSER_MESSAGES.get(message, message[:1].lower() + message[1:])
         line = text[text.rfind("\n", 0, position) + 1 :].partition("\n")[0]
         quote_column = next(
-            (column for column, character in enumerate(line, 1) if KEYS.get(ord(character)) in ('"', "'")), 0
+            (
+                column
+                for column, character in enumerate(line, 1)
+                if ASCII_REPLACEMENTS.get(ord(character)) in ('"', "'")
+            ),
+            0,
         )
         if quote_column:
             cause += (
                 f" (the typographic quote in column {quote_column} does not delimit a string; use a straight quote)"
             )
-    raise BadText(f"{_place(text, position)}: {cause}")
+    raise BadText(f"{_format_location(text, position)}: {cause}")
 
 
-def _cause(text: str, position: int, file_format: str) -> str:
+def _explain_mistake(text: str, position: int, file_format: str) -> str:
     """Return an explanation of a common mistake at this position, or an empty string if none is recognized."""
     character = text[position : position + 1]
     if not character.isascii():
         name = f"{unicodedata.name(character, 'a character').lower()} (U+{ord(character):04X})"
-        replacement = KEYS.get(ord(character)) or unicodedata.normalize("NFKC", character)
+        replacement = ASCII_REPLACEMENTS.get(ord(character)) or unicodedata.normalize("NFKC", character)
         if len(replacement) == 1 and replacement.isascii():
             return f"found {name}; replace it with {'a plain space' if replacement == ' ' else replacement}"
         if unicodedata.category(character) in ("Cf", "Zl", "Zp"):
@@ -199,7 +204,7 @@ def _cause(text: str, position: int, file_format: str) -> str:
     if file_format == "JSON":
         # Newer JSON parsers report the position of a trailing comma, and older parsers the position after it.
         comma = position if character == "," else len(text[:position].rstrip()) - 1
-        if _LAST_COMMA.match(text, max(comma, 0)):
+        if _TRAILING_COMMA.match(text, max(comma, 0)):
             return "a trailing comma before a closing bracket is not allowed; remove it"
         if character == "'":
             return 'keys and strings must be enclosed in double quotes ("), not single quotes'
@@ -207,5 +212,5 @@ def _cause(text: str, position: int, file_format: str) -> str:
     return f"write {_PYTHON_WORDS[word[0]]} instead of {word[0]}" if word else ""
 
 
-def _place(text: str, position: int) -> str:
+def _format_location(text: str, position: int) -> str:
     return f"line {text.count(chr(10), 0, position) + 1}, column {position - text.rfind(chr(10), 0, position)}"

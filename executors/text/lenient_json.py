@@ -39,25 +39,25 @@ def decoder(kind: type[T]) -> Callable[[bytes], T]:
                 value = None
             if value is None:
                 raise  # The data is not JSON at all, and msgspec's error gives the position.
-        value = _with_counts(value)
+        value = _convert_counts(value)
         try:
             return decode(dumps(value, whole=True))
         except msgspec.ValidationError as error:
-            raise msgspec.ValidationError(f"{error}{_no_count(value)}") from None
+            raise msgspec.ValidationError(f"{error}{_invalid_count_detail(value)}") from None
 
     return read
 
 
-def _with_counts(value: Any) -> Any:
+def _convert_counts(value: Any) -> Any:
     """Return a copy of `value` in which count strings such as "12,345" are converted to integers."""
     if isinstance(value, list):
-        return [_with_counts(item) for item in value]
+        return [_convert_counts(item) for item in value]
     if not isinstance(value, dict):
         return value
     return {
         key: {name: _count(text) for name, text in inner.items()}
         if key in COUNTS and isinstance(inner, dict)
-        else _with_counts(inner)
+        else _convert_counts(inner)
         for key, inner in value.items()
     }
 
@@ -67,7 +67,7 @@ def _count(value: Any) -> Any:
     return value if count is None else count
 
 
-def _no_count(value: Any) -> str:
+def _invalid_count_detail(value: Any) -> str:
     """Return an error suffix that identifies the first non-integer count, because msgspec names only the field."""
     counts = value.get("counts") if isinstance(value, dict) else None
     for name, count in counts.items() if isinstance(counts, dict) else ():
@@ -78,10 +78,10 @@ def _no_count(value: Any) -> str:
 
 def dumps(value: Any, *, whole: bool = False, indent: int | None = None) -> bytes:
     """Encode a value as JSON, with NaN and Infinity as strings. If `whole` is set, counts such as 3.0 become 3."""
-    return json.dumps(_plain(value, whole), allow_nan=False, indent=indent).encode()
+    return json.dumps(_sanitize(value, whole), allow_nan=False, indent=indent).encode()
 
 
-def _plain(value: Any, whole: bool) -> Any:
+def _sanitize(value: Any, whole: bool) -> Any:
     match value:
         case float():
             if not math.isfinite(value):
@@ -90,7 +90,7 @@ def _plain(value: Any, whole: bool) -> Any:
         case str():
             return value.encode("utf-8", "replace").decode()
         case Mapping():
-            return {_plain(k, False): _plain(v, whole and k != METRICS) for k, v in value.items()}
+            return {_sanitize(k, False): _sanitize(v, whole and k != METRICS) for k, v in value.items()}
         case list() | tuple():
-            return [_plain(item, whole) for item in value]
+            return [_sanitize(item, whole) for item in value]
     return value

@@ -19,19 +19,19 @@ MAX_CHARS = 64
 #: The Unicode minus sign and its common substitutes, the en dash and the full-width hyphen.
 _MINUS = "\u2212\u2013\uff0d"
 #: Spaces that can separate thousands: regular, no-break, figure, thin and narrow no-break.
-_BLANKS = " \u00a0\u2007\u2009\u202f"
+_SPACES = " \u00a0\u2007\u2009\u202f"
 _SIZES = {"k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12}
 _BINARY = {f"{size}i": 1 << 10 * power for power, size in enumerate("KMGT", 1)}
 UNITS = {"": 1, "%": 1, **_SIZES, **_BINARY, **{f"{size}B": factor for size, factor in (_SIZES | _BINARY).items()}}
 
 _NUMBER = re.compile(
     rf"""(?P<sign>[-+{_MINUS}]?)
-    (?: (?P<thousands>[1-9]\d{{0,2}}(?:(?P<mark>[,._'\u2019{_BLANKS}])\d{{3}})(?:(?P=mark)\d{{3}})*)
+    (?: (?P<thousands>[1-9]\d{{0,2}}(?:(?P<mark>[,._'\u2019{_SPACES}])\d{{3}})(?:(?P=mark)\d{{3}})*)
         (?:(?!(?P=mark))(?P<point>[.,])(?P<part>\d*))?
       | (?P<plain>\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE](?P<exponent>[-+{_MINUS}]?\d{{1,4}}))?
       | (?P<other>(?i:nan|inf|infinity))
     )
-    [{_BLANKS}]?(?P<unit>{"|".join(sorted(UNITS, key=len, reverse=True))})
+    [{_SPACES}]?(?P<unit>{"|".join(sorted(UNITS, key=len, reverse=True))})
     [.,;:_]?""",
     re.VERBOSE,
 )
@@ -44,7 +44,7 @@ class Number(NamedTuple):
     digits: str
     unit: str = ""
     #: Another possible interpretation of the text. Empty if the text is unambiguous.
-    otherwise: str = ""
+    alternative: str = ""
     #: Whether the text uses a decimal comma.
     comma: bool = False
 
@@ -59,23 +59,23 @@ def read(text: str) -> Number | None:
     match = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
     if match is None:
         return None
-    sign, unit = _python(match["sign"]), match["unit"]
+    sign, unit = _to_ascii(match["sign"]), match["unit"]
     if match["other"]:
         return Number(sign + match["other"], unit)
     thousands, separator, fraction = match["thousands"], match["mark"], match["part"]
     if thousands and (separator != "." or fraction is not None or thousands.count(".") > 1):
-        integer_part = sign + _python(thousands.replace(separator, ""))
+        integer_part = sign + _to_ascii(thousands.replace(separator, ""))
         if fraction:
-            return Number(f"{integer_part}.{_python(fraction)}", unit, comma=match["point"] == ",")
+            return Number(f"{integer_part}.{_to_ascii(fraction)}", unit, comma=match["point"] == ",")
         if separator == ",":
             return Number(integer_part, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", "."))
         return Number(integer_part, unit, "a version or an address" if separator == "." else "")
     mantissa = (match["plain"] or thousands).removesuffix(",")
-    exponent = f"e{_python(match['exponent'])}" if match["exponent"] else ""
-    return Number(sign + _python(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
+    exponent = f"e{_to_ascii(match['exponent'])}" if match["exponent"] else ""
+    return Number(sign + _to_ascii(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
 
 
-def _python(part: str) -> str:
+def _to_ascii(part: str) -> str:
     """Convert a Unicode minus sign and digits of any script to ASCII."""
     if part.isascii():
         return part
@@ -101,8 +101,8 @@ def value(text: str, *, percent: bool = False) -> int | float:
     number = read(text)
     if number is None:
         raise ValueError("is not a number")
-    if number.otherwise:
-        raise ValueError(f"could mean {number.digits} or {number.otherwise}; remove the digit separators")
+    if number.alternative:
+        raise ValueError(f"could mean {number.digits} or {number.alternative}; remove the digit separators")
     if number.unit == "%" and not percent:
         raise ValueError("could mean a percentage or a fraction; write the number without the % sign")
     exact, scaled = number.exact, UNITS[number.unit] > 1

@@ -12,20 +12,20 @@ _CODES = re.compile(
     # direction marks.
     r"|[\x00-\x07\x0e-\x1f\x7f-\x9f\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060-\u2069\ufeff]"
 )
-_LINE_END = re.compile(r"\r\n|[\n\r\v\f]")
+_LINE_ENDING = re.compile(r"\r\n|[\n\r\v\f]")
 #: Line endings, and escape sequences that start redrawing a line.
 _REDRAWN = re.compile(rb"[\n\r]|\x1b\[(?:[0-9;]*[ABEFHdf]|[01]?G|[12][JK])")
 
 
 def visible(text: str) -> str:
     """Remove terminal escape codes. In the result, text before a carriage return is an earlier state of that line."""
-    plain = _CODES.sub(_shown, text)
-    return _rubbed_out(plain) if "\b" in plain else plain
+    plain = _CODES.sub(_replace_code, text)
+    return _apply_backspaces(plain) if "\b" in plain else plain
 
 
 def lines(text: str) -> list[str]:
     """Split output into visible lines, including every state of a redrawn line such as a progress bar."""
-    return _LINE_END.split(visible(text))
+    return _LINE_ENDING.split(visible(text))
 
 
 def complete(output: bytes) -> int:
@@ -33,7 +33,7 @@ def complete(output: bytes) -> int:
     return max((match.end() for match in _REDRAWN.finditer(output)), default=0)
 
 
-def _shown(code: re.Match[str]) -> str:
+def _replace_code(code: re.Match[str]) -> str:
     """Return the replacement for an escape code: a space, a carriage return for a redraw, or an empty string."""
     command, first_argument = code["order"], (code["values"] or "").partition(";")[0]
     if command == "C" or (command == "G" and first_argument not in ("", "0", "1")):
@@ -44,7 +44,7 @@ def _shown(code: re.Match[str]) -> str:
     return "\r" if redraws else ""
 
 
-def _rubbed_out(text: str) -> str:
+def _apply_backspaces(text: str) -> str:
     """Apply backspaces, each of which deletes the preceding character on the same line."""
     characters: list[str] = []
     for character in text:

@@ -20,24 +20,24 @@ from statemachine.types import MAX_COUNT
 #: The maximum length of a loss name.
 MAX_NAME_CHARS = 64
 #: The maximum nesting depth searched in a JSON row.
-DEPTH = 4
+MAX_DEPTH = 4
 #: The names of training progress counters, most fine-grained first.
 COUNTERS = ("step", "iteration", "batch", "update", "epoch", "sample")
 
 _WORDS = "train(?:ing)?|val(?:id(?:ation)?)?|eval|test|policy|value|total|avg|average|mean|actor|critic|entropy|aux"
 _NUMBER = r"(?P<value>[-+]?(?:\d[\d.,_']*|[.,]\d+)(?:[eE][-+]?\d+)?|[-+]?(?:nan|inf(?:inity)?)\b)(?![\w%])"
 #: The separator between a name and its value, such as `=`, `: ` or `': tensor(`.
-_LINK = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\()?"""
+_SEPARATOR = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\()?"""
 _LOSS = re.compile(
-    rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*){_LINK}{_NUMBER}", re.IGNORECASE
+    rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*){_SEPARATOR}{_NUMBER}", re.IGNORECASE
 )
-_PART = re.compile(rf"\b(?P<name>policy|value|total|actor|critic|entropy){_LINK}{_NUMBER}", re.IGNORECASE)
+_PART = re.compile(rf"\b(?P<name>policy|value|total|actor|critic|entropy){_SEPARATOR}{_NUMBER}", re.IGNORECASE)
 _COUNTER = re.compile(
     r"\b(?:global[ _]?|num[ _]?|total[ _]?)?(?P<name>step|iter(?:ation)?|batch|update|epoch|sample)s?"
     r"""\b["']?[\s:=#(\[]{0,4}(?P<value>\d[\d,._']*)""",
     re.IGNORECASE,
 )
-_ANY = re.compile(r"loss", re.IGNORECASE)
+_LOSS_WORD = re.compile(r"loss", re.IGNORECASE)
 #: Names that are not loss curves: settings, and the baseline loss of a constant prediction.
 _NO_LOSS = re.compile(
     r"losses|loss[_./-]?(?:weight|w$|scal|coef|fact|fn|func|type|ratio|thresh|clip)|^constant", re.IGNORECASE
@@ -51,29 +51,29 @@ class LossReport(NamedTuple):
     counters: dict[str, int]
 
 
-def speaks_of_losses(line: str) -> bool:
-    return _ANY.search(line) is not None
+def mentions_loss(line: str) -> bool:
+    return _LOSS_WORD.search(line) is not None
 
 
-def in_line(line: str) -> LossReport | None:
+def parse_line(line: str) -> LossReport | None:
     """Extract the losses from a printed line, or return None if it has none."""
     line = line[:MAX_LINE_CHARS]
-    if not speaks_of_losses(line):
+    if not mentions_loss(line):
         return None
-    losses = dict(_found(_LOSS, line))
+    losses = dict(_named_values(_LOSS, line))
     # An integer after `value` or `total` is a count, not a loss.
-    parts = {f"{name}_loss": value for name, value in _found(_PART, line) if not value.is_integer()}
+    parts = {f"{name}_loss": value for name, value in _named_values(_PART, line) if not value.is_integer()}
     losses = {name: value for name, value in (parts | losses).items() if _is_loss(name)}
     return LossReport(losses, _counters(_COUNTER.findall(line))) if losses else None
 
 
-def _found(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
+def _named_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
     for match in pattern.finditer(line):
         if (value := number(match["value"])) is not None:
-            yield name_of(match["name"]), value
+            yield normalize_name(match["name"]), value
 
 
-def in_row(row: Mapping[str, Any]) -> LossReport | None:
+def parse_row(row: Mapping[str, Any]) -> LossReport | None:
     """Extract the losses from a JSON Lines object or a table row, or return None if it has none.
 
     The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported.
@@ -83,26 +83,26 @@ def in_row(row: Mapping[str, Any]) -> LossReport | None:
     if isinstance(tag, str) and "value" in leaves:
         leaves[tag] = leaves.pop("value")
     losses = {
-        name_of(name): value
+        normalize_name(name): value
         for name, raw_value in leaves.items()
-        if _ANY.search(name) and _is_loss(name) and (value := number(raw_value)) is not None
+        if _LOSS_WORD.search(name) and _is_loss(name) and (value := number(raw_value)) is not None
     }
     return LossReport(losses, _counters(leaves.items())) if losses else None
 
 
-def in_groups(groups: Mapping[str, str | None]) -> LossReport | None:
+def parse_groups(groups: Mapping[str, str | None]) -> LossReport | None:
     """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
-    return in_row({name: text for name, text in groups.items() if text})
+    return parse_row({name: text for name, text in groups.items() if text})
 
 
-def _leaves(row: Mapping[str, Any], parent_name: str = "", depth: int = DEPTH) -> Iterator[tuple[str, Any]]:
+def _leaves(row: Mapping[str, Any], parent_name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple[str, Any]]:
     """Yield the name and value of each leaf in nested objects. Leaves under `losses` get the suffix `_loss`."""
     for name, value in row.items():
         if isinstance(value, Mapping):
             if depth and name != "total":  # In a progress line, `total` holds target values.
                 yield from _leaves(value, name, depth - 1)
         elif isinstance(name, str):
-            yield (f"{name}_loss" if _ANY.match(parent_name) and not _ANY.search(name) else name), value
+            yield (f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name), value
 
 
 def _counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
@@ -120,7 +120,7 @@ def _is_loss(name: str) -> bool:
     return _NO_LOSS.search(name) is None
 
 
-def name_of(text: str) -> str:
+def normalize_name(text: str) -> str:
     """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
     return re.sub(r"[\s-]+", "_", text.strip(" ./-").lower())[:MAX_NAME_CHARS]
 
@@ -136,7 +136,7 @@ def number(value: object) -> float | None:
         if parsed is None or parsed.unit == "%":
             return None
         # A loss of 1,234 more likely has a decimal comma than a thousands separator.
-        return float(parsed.otherwise or parsed.exact)
+        return float(parsed.alternative or parsed.exact)
     except (ValueError, OverflowError):
         return None
 

@@ -15,12 +15,12 @@ from executors.tracking.tensorboard import Point
 from executors.types import Curve
 
 #: The maximum number of loss curves returned. Curves with more points are preferred.
-CURVES = 8
+MAX_CURVES = 8
 #: The number of event files whose points are cached, so that only newly appended data has to be read.
-REMEMBERED = 16
+MAX_CACHED_FILES = 16
 
 
-class _File(Struct):
+class _CachedFile(Struct):
     read_to: int = 0
     points: list[Point] = []
 
@@ -30,7 +30,7 @@ class LossFiles:
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
-        self._files: dict[Path, _File] = {}
+        self._files: dict[Path, _CachedFile] = {}
         self._lock = Lock()
 
     def points(self, config: str, work: str) -> list[Point]:
@@ -50,18 +50,18 @@ class LossFiles:
         return merged
 
     def _read(self, path: Path) -> list[Point]:
-        file = self._files.pop(path, None) or _File()
+        file = self._files.pop(path, None) or _CachedFile()
         try:
             with path.open("rb") as opened:
                 size = opened.seek(0, 2)
                 if size < file.read_to:
-                    file = _File()  # The file shrank because it was repaired.
+                    file = _CachedFile()  # The file shrank because it was repaired.
                 opened.seek(file.read_to)
                 points, consumed_bytes = tensorboard.decode(opened.read())
         except OSError:
             return []
-        self._files[path] = _File(file.read_to + consumed_bytes, file.points + points)
-        for old in list(self._files)[:-REMEMBERED]:
+        self._files[path] = _CachedFile(file.read_to + consumed_bytes, file.points + points)
+        for old in list(self._files)[:-MAX_CACHED_FILES]:
             del self._files[old]
         return self._files[path].points
 
@@ -72,11 +72,11 @@ def curves(points: Sequence[Point], max_points: int) -> dict[str, Curve]:
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
-    longest = sorted(by_name, key=lambda name: -len(by_name[name]))[:CURVES]
-    return {name: _curve(name, thinned(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
+    longest = sorted(by_name, key=lambda name: -len(by_name[name]))[:MAX_CURVES]
+    return {name: _curve(name, downsample(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
 
 
-def thinned(points: Sequence[Point], max_points: int) -> list[Point]:
+def downsample(points: Sequence[Point], max_points: int) -> list[Point]:
     """Downsample points to a maximum count, keeping the first point and the last point of each equal step range."""
     if len(points) <= max_points:
         return list(points)

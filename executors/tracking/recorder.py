@@ -42,17 +42,17 @@ from statemachine.settings.templates import Template
 T = TypeVar("T")
 
 #: The number of reports with the same loss names that are kept before downsampling starts.
-KEPT = 512
+DOWNSAMPLE_AFTER_REPORTS = 512
 #: The maximum bytes read from a source per poll, and the largest unread backlog before older data is skipped.
-READ_BYTES, BEHIND_BYTES = 1024 * 1024, 8 * 1024 * 1024
+READ_BYTES, MAX_BACKLOG_BYTES = 1024 * 1024, 8 * 1024 * 1024
 #: The maximum number of lines parsed from a source per poll.
-LINES = 500
+MAX_LINES_PER_POLL = 500
 #: The maximum number of metrics files read per job, and the maximum length of a table's header line.
-FILES, HEADER_BYTES = 16, 4096
-ENDINGS = (".jsonl", ".csv", ".tsv")
-PROGRESS, PRINTED = "progress.jsonl", ("stdout.log", "stderr.log")
+MAX_SOURCE_FILES, HEADER_BYTES = 16, 4096
+SOURCE_SUFFIXES = (".jsonl", ".csv", ".tsv")
+PROGRESS, OUTPUT_LOGS = "progress.jsonl", ("stdout.log", "stderr.log")
 #: The number of training runs whose losses a node retains.
-RUNS = 200
+MAX_RUNS = 200
 #: An event file that has not changed for this long is assumed to have no writer.
 IDLE_S = 3600.0
 #: The subdirectory of the node's data directory that holds the event files.
@@ -100,7 +100,7 @@ class LossRecorder:
         self._patterns = [pattern for pattern in patterns if any("loss" in name.lower() for name in pattern.groupindex)]
         self._skipped: dict[str, Point] = {}
         self._state = _State()
-        self._begun = False
+        self._started = False
         self._lock = Lock()
 
     @classmethod
@@ -114,8 +114,8 @@ class LossRecorder:
     def look(self, now_s: float, *, ended: bool = False) -> None:
         """Record the losses reported since the last poll. `now_s` is wall-clock time. Blocks. Raises OSError."""
         with self._lock:
-            if not self._begun:
-                self._go_on()
+            if not self._started:
+                self._resume()
             points = [point for source in self._sources() for point in self._points(source, now_s, ended)]
             if ended:
                 points += self._skipped.values()
@@ -125,24 +125,26 @@ class LossRecorder:
                 self._append(sorted(points, key=lambda point: point.at_s), now_s)
                 shim.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Restore the state saved by a previous node process, and repair its event file."""
-        self._begun = True
+        self._started = True
         with contextlib.suppress(OSError, *UNDECODABLE):
             self._state = msgspec.json.decode((self._job_dir / STATE).read_bytes(), type=_State)
-            tensorboard.mend(self._run / self._state.file)
+            tensorboard.repair_file(self._run / self._state.file)
 
     def _sources(self) -> Iterator[str]:
         """Yield the files that may contain losses, most precise source first."""
         yield PROGRESS
         paths = (path for glob in ("*", "out/*", "out/*/*") for path in self._job_dir.glob(glob))
-        files = (path for path in paths if path.suffix in ENDINGS and path.name != PROGRESS and not path.is_symlink())
-        yield from sorted(str(path.relative_to(self._job_dir)) for path in islice(files, FILES))
-        yield from PRINTED
+        files = (
+            path for path in paths if path.suffix in SOURCE_SUFFIXES and path.name != PROGRESS and not path.is_symlink()
+        )
+        yield from sorted(str(path.relative_to(self._job_dir)) for path in islice(files, MAX_SOURCE_FILES))
+        yield from OUTPUT_LOGS
 
     def _points(self, source: str, now_s: float, ended: bool) -> list[Point]:
         """Read the new reports from a source and return the points that remain after downsampling."""
-        reports = list(filter(None, (self._own(source, report) for report in self._reports(source, ended))))
+        reports = list(filter(None, (self._deduplicate(source, report) for report in self._reports(source, ended))))
         state, points = self._state, []
         since_s = state.looked_at_s or now_s
         for number, report in enumerate(reports, 1):
@@ -151,18 +153,18 @@ class LossRecorder:
             names = ",".join(sorted(report.losses))
             report_count = state.reports.get(names, 0)
             state.reports[names] = report_count + 1
-            if report_count % (1 << (report_count // KEPT).bit_length()):
+            if report_count % (1 << (report_count // DOWNSAMPLE_AFTER_REPORTS).bit_length()):
                 self._skipped[names] = point
             else:
                 self._skipped.pop(names, None)
                 points.append(point)
         return points
 
-    def _own(self, source: str, report: LossReport) -> LossReport | None:
+    def _deduplicate(self, source: str, report: LossReport) -> LossReport | None:
         """Remove the losses that are recorded from another source. Return None if no losses remain in the report."""
         sources = self._state.sources
         for name in report.losses:
-            if name not in sources or (sources[name] in PRINTED and source not in PRINTED):
+            if name not in sources or (sources[name] in OUTPUT_LOGS and source not in OUTPUT_LOGS):
                 sources[name] = source
         owned_losses = {name: value for name, value in report.losses.items() if sources[name] == source}
         return LossReport(owned_losses, report.counters) if owned_losses else None
@@ -170,56 +172,60 @@ class LossRecorder:
     # Reading
 
     def _reports(self, source: str, ended: bool) -> Iterator[LossReport]:
-        data = self._added(source, ended)
+        data = self._read_new_output(source, ended)
         if not data:
             return
-        if source in PRINTED:
+        if source in OUTPUT_LOGS:
             lines = [line for line in terminal.lines(data.decode("utf-8", "replace")) if self._is_candidate(line)]
-            reports = map(self._printed, _thinned(lines))
+            reports = map(self._parse_printed_line, _sample_lines(lines))
         elif source.endswith(".jsonl"):
-            reports = map(_object, _thinned([line for line in data.splitlines() if b"loss" in line.lower()]))
+            reports = map(
+                _parse_json_line, _sample_lines([line for line in data.splitlines() if b"loss" in line.lower()])
+            )
         else:
-            reports = map(losses.in_row, self._rows(source, data))
+            reports = map(losses.parse_row, self._rows(source, data))
         yield from filter(None, reports)
 
     def _is_candidate(self, line: str) -> bool:
-        return bool(self._patterns or losses.speaks_of_losses(line)) and not line.startswith(output_patterns.COMPLAINT)
+        return bool(self._patterns or losses.mentions_loss(line)) and not line.startswith(
+            output_patterns.PROGRESS_WARNING_PREFIX
+        )
 
-    def _printed(self, line: str) -> LossReport | None:
+    def _parse_printed_line(self, line: str) -> LossReport | None:
         """Parse a printed line, trying the template's patterns before the generic loss parser."""
         for pattern in self._patterns:
-            if (match := output_patterns.search(pattern, line)) and (report := losses.in_groups(match.groupdict())):
+            if (match := output_patterns.search(pattern, line)) and (report := losses.parse_groups(match.groupdict())):
                 return report
-        return losses.in_line(line)
+        return losses.parse_line(line)
 
     def _rows(self, source: str, data: bytes) -> Iterator[dict[str, str]]:
         with (self._job_dir / source).open("rb") as file:
             header = file.readline(HEADER_BYTES).decode("utf-8-sig", "replace").strip()
-        if not losses.speaks_of_losses(header):
+        if not losses.mentions_loss(header):
             return
         delimiter = next((delimiter for delimiter in "\t;" if delimiter in header), ",")
         names = next(csv.reader([header], delimiter=delimiter))
         lines = data.decode("utf-8", "replace").splitlines()
-        for line in _thinned([line for line in lines if line.strip() != header]):
+        for line in _sample_lines([line for line in lines if line.strip() != header]):
             with contextlib.suppress(csv.Error):
                 yield from (dict(zip(names, row, strict=False)) for row in csv.reader([line], delimiter=delimiter))
 
-    def _added(self, source: str, ended: bool) -> bytes:
+    def _read_new_output(self, source: str, ended: bool) -> bytes:
         """Return the complete lines added since the last poll. After the program exits, a partial line is included."""
         offset = self._state.read_to.get(source, 0)
         try:
             with (self._job_dir / source).open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
                 if size < offset:
-                    offset = 0 if source not in PRINTED else size  # An oversized log was cut in half.
-                if size - offset > BEHIND_BYTES or (ended and size - offset > READ_BYTES):
+                    offset = 0 if source not in OUTPUT_LOGS else size  # An oversized log was cut in half.
+                if size - offset > MAX_BACKLOG_BYTES or (ended and size - offset > READ_BYTES):
                     offset = size - READ_BYTES
                 file.seek(offset)
                 data = file.read(READ_BYTES)
         except OSError:
             return b""
         if not ended:
-            data = data[: terminal.complete(data) if source in PRINTED else data.rfind(b"\n") + 1]
+            data = data[: terminal.complete(data) if source in OUTPUT_LOGS else data.rfind(b"\n") + 1]
         self._state.read_to[source] = offset + len(data)
         return data
 
@@ -230,45 +236,45 @@ class LossRecorder:
         if not self._state.file:
             self._run.mkdir(parents=True, exist_ok=True)
             self._state.file = f"events.out.tfevents.{int(now_s)}.{self._job_dir.name}"
-            forget_oldest(self._run.parent.parent)
+            delete_oldest_runs(self._run.parent.parent)
         with (self._run / self._state.file).open("ab") as file:
             size = file.tell()
             try:
-                file.write((b"" if size else tensorboard.beginning(points[0].at_s)) + tensorboard.encode(points))
+                file.write((b"" if size else tensorboard.file_header(points[0].at_s)) + tensorboard.encode(points))
                 file.flush()
             except OSError:
                 file.truncate(size)
                 raise
 
 
-def _object(line: bytes) -> LossReport | None:
+def _parse_json_line(line: bytes) -> LossReport | None:
     try:
         row = json.loads(line)
     except (ValueError, RecursionError):
         return None
-    return losses.in_row(row) if isinstance(row, dict) else None
+    return losses.parse_row(row) if isinstance(row, dict) else None
 
 
-def _thinned(lines: Sequence[T], max_lines: int = LINES) -> Sequence[T]:
+def _sample_lines(lines: Sequence[T], max_lines: int = MAX_LINES_PER_POLL) -> Sequence[T]:
     """Return an evenly spaced sample of limited size from `lines`, always including the last line."""
     if len(lines) <= max_lines:
         return lines
     return [lines[(number + 1) * len(lines) // max_lines - 1] for number in range(max_lines)]
 
 
-def forget_oldest(folder: Path, most: int = RUNS) -> None:
+def delete_oldest_runs(folder: Path, most: int = MAX_RUNS) -> None:
     """Delete the least recently modified runs until at most `most` remain."""
     runs = sorted((path.stat().st_mtime, path) for path in folder.glob("*/*") if path.is_dir())
     for _, path in runs[:-most]:
         remove_tree(path)
 
 
-def mending(folder: Path, wall_ms: Callable[[], int]) -> Iterator[None]:
+def repair_idle_files(folder: Path, wall_ms: Callable[[], int]) -> Iterator[None]:
     """Repair idle event files in an endless loop, checking one file per iteration of this generator. Blocks."""
     while True:
         yield
         for path in folder.glob("*/*/*tfevents*"):
             with contextlib.suppress(OSError):
                 if wall_ms() / 1000 - path.stat().st_mtime > IDLE_S:
-                    tensorboard.mend(path)
+                    tensorboard.repair_file(path)
             yield

@@ -4,7 +4,7 @@ A file is a sequence of records, each consisting of a length, a checksum of the 
 data. The data is a TensorFlow `Event` protocol buffer, of which only the fields for scalar values are supported.
 
 A killed node can leave a partial record at the end, and a failing disk can corrupt any record. Readers here skip
-corrupt records. `mend` removes them, because TensorBoard stops reading at the first corrupt record.
+corrupt records. `repair_file` removes them, because TensorBoard stops reading at the first corrupt record.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def encode(points: Iterable[Point]) -> bytes:
     return b"".join(_record(_event(point)) for point in points)
 
 
-def beginning(at_s: float) -> bytes:
+def file_header(at_s: float) -> bytes:
     """Return the version record that starts an event file."""
     return _record(_version(at_s))
 
@@ -63,17 +63,17 @@ def decode(data: bytes) -> tuple[list[Point], int]:
     return points, end
 
 
-def mend(path: Path) -> bool:
+def repair_file(path: Path) -> bool:
     """Remove corrupt records from a file that has no writer. Return whether the file changed. Raises OSError."""
     data = path.read_bytes()
-    repaired = mended(data)
+    repaired = repair_records(data)
     if repaired == data:
         return False
     write_atomically(path, repaired)
     return True
 
 
-def mended(data: bytes) -> bytes:
+def repair_records(data: bytes) -> bytes:
     """Return only the valid records of an event file, adding a version record if it is missing."""
     records = [record for _, record in _records(data)]
     if not records or not any(number == _VERSION for number, _ in _fields(records[0])):
@@ -84,7 +84,7 @@ def mended(data: bytes) -> bytes:
 # Records
 
 
-def _table() -> tuple[int, ...]:
+def _build_crc_table() -> tuple[int, ...]:
     table = []
     for value in range(256):
         for _ in range(8):
@@ -93,14 +93,14 @@ def _table() -> tuple[int, ...]:
     return tuple(table)
 
 
-_TABLE = _table()
+_CRC_TABLE = _build_crc_table()
 
 
 def checksum(data: bytes) -> int:
     """Return the CRC-32C of `data`, masked as TensorFlow's record format requires."""
     crc = 0xFFFFFFFF
     for byte in data:
-        crc = _TABLE[(crc ^ byte) & 0xFF] ^ (crc >> 8)
+        crc = _CRC_TABLE[(crc ^ byte) & 0xFF] ^ (crc >> 8)
     crc ^= 0xFFFFFFFF
     return ((crc >> 15 | crc << 17) + _MASK) & 0xFFFFFFFF
 
@@ -137,16 +137,18 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _version(at_s: float) -> bytes:
-    return _field(_AT, _DOUBLE, struct.pack("<d", at_s)) + _text(_VERSION, VERSION.encode())
+    return _field(_AT, _DOUBLE, struct.pack("<d", at_s)) + _bytes_field(_VERSION, VERSION.encode())
 
 
 def _event(point: Point) -> bytes:
     values = b"".join(
-        _text(_VALUE, _text(_TAG, name.encode()) + _field(_NUMBER, _FLOAT, struct.pack("<f", _float32(value))))
+        _bytes_field(
+            _VALUE, _bytes_field(_TAG, name.encode()) + _field(_NUMBER, _FLOAT, struct.pack("<f", _float32(value)))
+        )
         for name, value in point.values.items()
     )
     step = _field(_STEP, _VARINT, _varint(point.step))
-    return _field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _text(_SUMMARY, values)
+    return _field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _bytes_field(_SUMMARY, values)
 
 
 def _float32(value: float) -> float:
@@ -158,7 +160,7 @@ def _field(number: int, kind: int, value: bytes) -> bytes:
     return _varint(number << 3 | kind) + value
 
 
-def _text(number: int, value: bytes) -> bytes:
+def _bytes_field(number: int, value: bytes) -> bytes:
     return _field(number, _BYTES, _varint(len(value)) + value)
 
 

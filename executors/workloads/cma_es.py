@@ -94,20 +94,20 @@ class Cube:
         """Return the parameter values of a solution, in the order of the search space's dimensions."""
         values = {
             dimension.name: text_at(dimension, position)
-            for dimension, position in zip(self.metrics, _listed(solution.x), strict=True)
+            for dimension, position in zip(self.metrics, _to_list(solution.x), strict=True)
         }
         values |= {
             dimension.name: text_at(dimension, position)
-            for dimension, position in zip(self.whole, _listed(solution.z), strict=True)
+            for dimension, position in zip(self.whole, _to_list(solution.z), strict=True)
         }
         values |= {
             dimension.name: dimension.choices[position.index(True)]
-            for dimension, position in zip(self.chosen, _listed(solution.c), strict=True)
+            for dimension, position in zip(self.chosen, _to_list(solution.c), strict=True)
         }
         return tuple(values[dimension.name] for dimension in self.search.space)
 
 
-def _listed(values: Any) -> list[Any]:
+def _to_list(values: Any) -> list[Any]:
     return [] if values is None else values.tolist()
 
 
@@ -127,7 +127,9 @@ def answer(question: Question) -> Candidates:
     optimizer.reseed_rng((search.seed + question.generation) % 2**32)
     next_solutions = [optimizer.ask() for _ in range(optimizer.population_size + search.spare)]
     return Candidates(
-        tuple(map(cube.candidate, next_solutions)), _saved(cube.optimizer(), optimizer, next_solutions), converged
+        tuple(map(cube.candidate, next_solutions)),
+        _serialize_state(cube.optimizer(), optimizer, next_solutions),
+        converged,
     )
 
 
@@ -147,16 +149,16 @@ def _costs(values: Sequence[str], maximize: bool) -> list[float | None]:
     return [None if not text else failure_cost if text == FAILED else sign * float(text) for text in values]
 
 
-def _saved(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:
+def _serialize_state(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:
     """Serialize, without loss of precision, the sampled solutions and the attributes that differ from `fresh`."""
     initial_attributes = vars(fresh)
     changed = {
-        name: _packed(value)
+        name: _pack(value)
         for name, value in vars(optimizer).items()
         if name != "_rng" and not np.array_equal(value, initial_attributes[name])
     }
     packed_solutions = [
-        [None if part is None else _packed(part) for part in (solution.c, solution._v_raw)] for solution in solutions
+        [None if part is None else _pack(part) for part in (solution.c, solution._v_raw)] for solution in solutions
     ]
     return json.dumps([changed, packed_solutions], separators=(",", ":"))
 
@@ -165,7 +167,7 @@ def _restore(optimizer: Any, text: str) -> list[Any]:
     """Load the saved state into a new optimizer and return the solutions that were sampled before saving."""
     changed, packed_solutions = json.loads(text)
     for name, value in changed.items():
-        restored = _unpacked(value)
+        restored = _unpack(value)
         initial_value = getattr(optimizer, name)
         if isinstance(initial_value, np.ndarray):
             restored = restored.astype(initial_value.dtype)
@@ -173,14 +175,12 @@ def _restore(optimizer: Any, text: str) -> list[Any]:
             restored = restored.tolist()
         setattr(optimizer, name, restored)
     return [
-        CatCMAwM.Solution(
-            c=None if c is None else _unpacked(c).astype(bool), _v_raw=None if v is None else _unpacked(v)
-        )
+        CatCMAwM.Solution(c=None if c is None else _unpack(c).astype(bool), _v_raw=None if v is None else _unpack(v))
         for c, v in packed_solutions
     ]
 
 
-def _packed(value: Any) -> Any:
+def _pack(value: Any) -> Any:
     """Encode a value for JSON: a scalar is unchanged, and an array becomes its shape and base64 data."""
     if np.ndim(value) == 0:
         return value.item() if isinstance(value, np.generic) else value
@@ -188,7 +188,7 @@ def _packed(value: Any) -> Any:
     return [array.shape, base64.b64encode(array.tobytes()).decode()]
 
 
-def _unpacked(value: Any) -> Any:
+def _unpack(value: Any) -> Any:
     if not isinstance(value, list):
         return value
     shape, data = value

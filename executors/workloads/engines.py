@@ -98,10 +98,10 @@ class Heuristic(Generic[S]):
             next_state = self.game.step(state.take(row), action)
             safe[row, action] = ~self.game.winning(next_state).any(1)
         best = np.where(wins.any(1, keepdims=True), wins, np.where(safe.any(1, keepdims=True), safe, legal))
-        weights = best * self.game.preference if self.weights == Weights() else self._weighed(state, best)
+        weights = best * self.game.preference if self.weights == Weights() else self._action_weights(state, best)
         return Decision(sample(weights, self.generator), weights / weights.sum(1, keepdims=True))
 
-    def _weighed(self, state: S, best: Array) -> Array:
+    def _action_weights(self, state: S, best: Array) -> Array:
         """Return sampling weights, float [batch, actions], with a maximum of 1. Actions outside ``best`` get 0."""
         weights = self.weights
         own_lines, opponent_lines = self.game.lines(state)

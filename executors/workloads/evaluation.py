@@ -60,7 +60,7 @@ class Openings:
         """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""
         batches: list[State] = []
         for _ in range(OPENING_TRIES):
-            state = self._drawn(count)
+            state = self._sample_positions(count)
             identity = self.game.identity(state)
             unique_rows = np.sort(np.unique(identity, return_index=True)[1])
             new_rows = unique_rows[~np.isin(identity[unique_rows], self.dealt)]
@@ -75,7 +75,7 @@ class Openings:
             "lower --opening-plies."
         )
 
-    def _drawn(self, count: int) -> State:
+    def _sample_positions(self, count: int) -> State:
         game = self.game
         state: State = game.start(count)
         for _ in range(self.plies):
@@ -178,8 +178,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Play the games and write the tally and histogram of the finished groups. Fail if no group finished."""
     args = parser().parse_args(arguments)
     game = games.load(args.config)
-    a = _player("a", args.a, PLAYER_A, game, args)
-    b = _player("b", args.b, PLAYER_B, game, args)
+    a = _create_player("a", args.a, PLAYER_A, game, args)
+    b = _create_player("b", args.b, PLAYER_B, game, args)
     job = Job.open(args.job_dir)
     pattern = seatings(game.players)
     group_size = len(pattern)
@@ -224,7 +224,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     return EXIT_OK
 
 
-def _player(side: str, player_spec: str, stream: int, game: AnyGame, args: argparse.Namespace) -> Engine[State]:
+def _create_player(side: str, player_spec: str, stream: int, game: AnyGame, args: argparse.Namespace) -> Engine[State]:
     """Create the engine for one side. Errors identify the side, so that its opponent is not blamed for the failure."""
     engine_name, overrides = args.engine[0 if side == "a" else -1]
     name = player_spec if player_spec in BASELINES else engine_name

@@ -40,7 +40,7 @@ class ModelPlayer:
         self._evaluate = Evaluator(game, self._ask, foresight=True)
         self._network = network
         #: Number of positions evaluated by the network. Cached positions are excluded because they cost almost nothing.
-        self._asked = 0
+        self._evaluated_count = 0
         self._clock = clock
         self._grid = Grid(game)
         self.simulations = BEGIN
@@ -48,15 +48,15 @@ class ModelPlayer:
             self._search(game.start(1))
 
     def _ask(self, observation: Array) -> tuple[Array, Array]:
-        self._asked += len(observation)
+        self._evaluated_count += len(observation)
         return self._network(observation)
 
     def _search(self, state: Drop) -> Improved:
         """Run a search and adjust the number of simulations so that the next search fits the time budget."""
-        start_time, initial_count = self._clock(), self._asked
+        start_time, initial_count = self._clock(), self._evaluated_count
         search = GumbelSearch(self._game, self._evaluate, self.simulations)
         result = search.run(state, np.zeros((1, self._game.actions)))
-        if evaluated := self._asked - initial_count:
+        if evaluated := self._evaluated_count - initial_count:
             affordable_simulations = int(
                 ROUND_S / self._game.players * evaluated / max(self._clock() - start_time, 1e-6)
             )
@@ -68,7 +68,7 @@ class ModelPlayer:
         game, grid = self._game, self._grid
         state = game.start(1)
         for move in moves:
-            state = game.step(state, np.array([self._column(state, move)]))
+            state = game.step(state, np.array([self._parse_move(state, move)]))
         board = grid.lines(state.cells[0])
         if game.done(state)[0]:
             return Turn(board, grid.kind, value=shares(game.scores(state)[0]))
@@ -85,12 +85,12 @@ class ModelPlayer:
                 for column, cell in landing.items()
                 if policy[column] >= LEAST_SHARE
             ),
-            value=shares(self._expected(state, mover, float(result.score[0]))),
+            value=shares(self._expected_scores(state, mover, float(result.score[0]))),
             moves={str(column + 1): (cell,) for column, cell in landing.items()},
             choice=str(result.action[0] + 1),
         )
 
-    def _column(self, state: Drop, move: str) -> int:
+    def _parse_move(self, state: Drop, move: str) -> int:
         game = self._game
         if game.done(state)[0]:
             raise BadMove(f"cannot play the move {move!r}: the game is already over")
@@ -100,7 +100,7 @@ class ModelPlayer:
             raise BadMove(f"column {move} is full")
         return int(move) - 1
 
-    def _expected(self, state: Drop, mover: int, search_score: float) -> Array:
+    def _expected_scores(self, state: Drop, mover: int, search_score: float) -> Array:
         """Estimate each player's score.
 
         The player to move gets the search's estimate. The other players split the rest as the network predicts.

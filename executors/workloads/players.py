@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from executors.engines import heuristic_weights
-from executors.engines.names import BASELINES, read_engine
+from executors.engines.names import BASELINES, parse_engine
 from executors.workloads import devices
 from executors.workloads.contract import WorkloadError, real, whole
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
@@ -66,7 +66,7 @@ def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
             f"{text!r} lists {len(engine_specs)} engines; expected at most 2, one for each side"
         )
     try:
-        return tuple(read_engine(engine_spec.strip()) for engine_spec in engine_specs)
+        return tuple(parse_engine(engine_spec.strip()) for engine_spec in engine_specs)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -129,17 +129,17 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
     """Return an inference function that uses torch on a GPU, or ONNX Runtime on the CPU."""
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
-        return _compiled(modelfile.read(model, game.key), game, chosen.threads, model)
+        return _compile(modelfile.read(model, game.key), game, chosen.threads, model)
     from executors.workloads.nn import net  # Imported lazily, because importing torch takes seconds.
 
     torch_net = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
     if use_gpu:
         return net.playing(torch_net, net.prepare(chosen.threads, "cuda"))
     weights = {name: value.numpy() for name, value in torch_net.state_dict().items()}
-    return _compiled(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
+    return _compile(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
 
 
-def _compiled(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
+def _compile(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
     from executors.workloads.nn.compiled import Compiled  # Baselines and GPU inference do not need ONNX Runtime.
 
     try:

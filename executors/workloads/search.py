@@ -144,15 +144,15 @@ class GumbelSearch(Generic[S]):
         self.evaluate = evaluate
         self.simulations = simulations
         self.score_scale = score_scale
-        self._most = min(considered, game.actions)
-        self._schedules = np.array([halving_schedule(count, simulations) for count in range(self._most + 1)])
+        self._max_considered = min(considered, game.actions)
+        self._schedules = np.array([halving_schedule(count, simulations) for count in range(self._max_considered + 1)])
 
     def run(self, root: S, noise: Array) -> Improved:
         """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play."""
         tree = _Tree(self, root)
         logits = tree.logits[:, 0]
         legal = logits > IMPOSSIBLE / 2
-        schedule = self._schedules[legal.sum(1).clip(max=self._most)]
+        schedule = self._schedules[legal.sum(1).clip(max=self._max_considered)]
         preference = np.where(legal, noise.astype(np.float32) + logits, IMPOSSIBLE)
         for simulation in range(self.simulations):
             _, visits, completed = tree.searched(tree.origin)
@@ -197,7 +197,7 @@ class _Tree(Generic[S]):
         self.children = np.full(batch * nodes * actions, -1)
         # Cache each node's next action, which changes only when a simulation passes through the node.
         self.chosen = np.zeros(batch * nodes, np.int64)
-        self._add(self.origin, evaluation, root)
+        self._store_nodes(self.origin, evaluation, root)
 
     def searched(self, nodes: Array) -> tuple[Array, Array, Array]:
         """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, actions]."""
@@ -207,7 +207,7 @@ class _Tree(Generic[S]):
             np.asfortranarray(field.reshape(-1, self.game.actions).take(nodes, 0))
             for field in (self.logits, self.visits, self.totals)
         )
-        return logits, visits, _completed(logits, self.own.take(nodes), visits, totals)
+        return logits, visits, _completed_q_values(logits, self.own.take(nodes), visits, totals)
 
     def simulate(self, simulation: int, action: Array) -> None:
         """Descend from the root through ``action`` to a new or terminal node, and backpropagate its scores."""
@@ -235,7 +235,7 @@ class _Tree(Generic[S]):
         self.visits.reshape(-1)[path_edges] += 1
         self.totals.reshape(-1)[path_edges] += scores[leaf[path_games], self.mover.reshape(-1)[parents]]
         # Skip the roots, whose next action is chosen by sequential halving.
-        self._choose(parents[len(action) :])
+        self._select_actions(parents[len(action) :])
 
     def _expand(self, simulation: int, edge: Array) -> Array:
         """Return each game's leaf node: an existing terminal child, or a newly added node."""
@@ -247,12 +247,12 @@ class _Tree(Generic[S]):
             state = self.game.step(self.states.take(edge // self.game.actions), edge % self.game.actions)
             evaluation = self.search.evaluate(state)
             self.states.put(new_nodes, state)
-            self._add(new_nodes, evaluation, state)
+            self._store_nodes(new_nodes, evaluation, state)
             self.done.reshape(-1)[new_nodes] = self.game.done(state)
             self.children[edge] = leaf[unexpanded] = new_nodes
         return leaf
 
-    def _add(self, nodes: Array, evaluation: Evaluation, state: S) -> None:
+    def _store_nodes(self, nodes: Array, evaluation: Evaluation, state: S) -> None:
         """Store the evaluation of new nodes. Until a node is visited, its improved policy is the network's policy."""
         mover = self.game.mover(state)
         self.logits.reshape(-1, self.game.actions)[nodes] = evaluation.logits
@@ -261,7 +261,7 @@ class _Tree(Generic[S]):
         self.own.reshape(-1)[nodes] = evaluation.scores[np.arange(len(mover)), mover]
         self.chosen[nodes] = evaluation.logits.argmax(1)
 
-    def _choose(self, nodes: Array) -> None:
+    def _select_actions(self, nodes: Array) -> None:
         """Select each node's next action: the one whose share of visits is furthest below the improved policy."""
         logits, visits, completed = self.searched(nodes)
         improved = softmax(logits + self.search._sigma(visits, completed))
@@ -269,7 +269,7 @@ class _Tree(Generic[S]):
         self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, visit_deficit).argmax(1)
 
 
-def _completed(logits: Array, node_value: Array, visits: Array, totals: Array) -> Array:
+def _completed_q_values(logits: Array, node_value: Array, visits: Array, totals: Array) -> Array:
     """Return the completed Q-value of each action.
 
     A visited action gets its mean score. Other actions get the mixed value (Danihelka et al., appendix D, equation 33).

@@ -21,7 +21,7 @@ MAX_SHARD_BYTES = 4 << 30
 _EPOCH = (1980, 1, 1, 0, 0, 0)
 #: Exceptions that zipfile raises for a corrupt archive. NotImplementedError means an unknown compression method or
 #: flag.
-_DAMAGE = (zipfile.BadZipFile, zlib.error, NotImplementedError)
+_CORRUPT_ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, NotImplementedError)
 
 Array = NDArray[Any]
 
@@ -106,7 +106,7 @@ def read(path: Path, config: str, height: int, width: int, players: int) -> Posi
             stored_names = {name: "score" if name == "target" and name not in archive else name for name in _DTYPES}
             arrays = {"format": archive["format"], "config": archive["config"]}
             arrays |= {name: archive[stored_as] for name, stored_as in stored_names.items()}
-    except (ValueError, KeyError, EOFError, OSError, AttributeError, TypeError, *_DAMAGE) as error:
+    except (ValueError, KeyError, EOFError, OSError, AttributeError, TypeError, *_CORRUPT_ZIP_ERRORS) as error:
         raise WorkloadError(f"The data file {path} is not a self-play shard in the built-in format.") from error
     if arrays.pop("format").tolist() != FORMAT:
         raise WorkloadError(f"The data file {path} has a format version that this release does not support.")

@@ -196,7 +196,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Train and write ``out/model.pt``. On SIGTERM, write a checkpoint from which the next attempt resumes exactly."""
     arg_parser = parser()
     args = arg_parser.parse_args(arguments)
-    paths = [*args.data, *(_listed(args.data_list) if args.data_list else [])]
+    paths = [*args.data, *(_read_data_list(args.data_list) if args.data_list else [])]
     if not 0 < len(paths) <= MAX_SHARDS:
         arg_parser.error(f"expected 1 to {MAX_SHARDS} data files, got {len(paths)}")
     selected_device = devices.select(args.device)
@@ -213,9 +213,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     job = Job.open(args.job_dir)
     job.total = {"steps": steps, "samples": steps * min(args.batch_size, len(window))}
     checkpoint_path = job.checkpoint / CHECKPOINT
-    fingerprint = _purpose(args, net.encode(network, previous_steps), len(window))
+    fingerprint = _training_fingerprint(args, net.encode(network, previous_steps), len(window))
     if checkpoint_path.exists():
-        state = _checkpoint(checkpoint_path)
+        state = _load_checkpoint(checkpoint_path)
         # Resuming a checkpoint made with different arguments or data would produce the wrong model.
         if state.get("purpose") == fingerprint:
             trainer.resume(state)
@@ -243,7 +243,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     return EXIT_OK
 
 
-def _checkpoint(path: Path) -> dict[str, Any]:
+def _load_checkpoint(path: Path) -> dict[str, Any]:
     """Load a file written by `Trainer.checkpoint`. Return an empty dict if the file is unreadable."""
     try:
         content = torch.load(path, map_location="cpu", weights_only=True)
@@ -252,13 +252,13 @@ def _checkpoint(path: Path) -> dict[str, Any]:
     return content if isinstance(content, dict) else {}
 
 
-def _purpose(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
+def _training_fingerprint(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
     ignored_arguments = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init"}
     settings = {name: str(value) for name, value in sorted(vars(args).items()) if name not in ignored_arguments}
     return hashlib.sha256(json.dumps([OPTIMIZER, settings, rows]).encode() + initial_model).hexdigest()
 
 
-def _listed(path: Path) -> list[Path]:
+def _read_data_list(path: Path) -> list[Path]:
     try:
         return [Path(line) for line in text_files.read(path).splitlines() if line.strip()]
     except (OSError, text_files.BadText) as error:

@@ -18,9 +18,9 @@ from ringrift_cluster.api import routes as route_files
 from ringrift_cluster.api.call import Call, route_name
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
-from ringrift_cluster.api.errors import added_headers, problem_of, problem_response
+from ringrift_cluster.api.errors import added_headers, exception_to_problem, problem_response
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.compat.paths import ALIASES, successor
+from ringrift_cluster.compat.paths import ALIASES, describe_replacement
 from ringrift_cluster.protocol.problems import BrokenOff, Disconnected, Problem
 from statemachine.errors import Code
 
@@ -118,13 +118,13 @@ class Api:
     def __init__(self, services: Services) -> None:
         self._services = services
         all_routes = routes()
-        self._fixed = {
+        self._static_routes = {
             (method, route.path): route
             for route in all_routes
             if not route.param_convertors
             for method in route.methods
         }
-        self._named = [route for route in all_routes if route.param_convertors]
+        self._parameterized_routes = [route for route in all_routes if route.param_convertors]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         services = self._services
@@ -153,7 +153,7 @@ class Api:
             # Every exception gets an error response. Unexpected exceptions are also re-raised, so that they are logged.
             if status:
                 raise  # The response headers have already been sent.
-            problem = problem_of(error, call)
+            problem = exception_to_problem(error, call)
             await problem_response(problem, services, scope["path"])(scope, receive, answer)
             if problem.code == "unexpected":
                 raise  # The server logs the traceback.
@@ -167,17 +167,21 @@ class Api:
         # HEAD is handled as GET; the server omits the body.
         method = "GET" if scope["method"] == "HEAD" else scope["method"]
         scope["path_params"] = {}
-        if (fixed := self._fixed.get((method, path))) is not None:
+        if (fixed := self._static_routes.get((method, path))) is not None:
             return fixed
-        if (replacement_hint := successor(path)) is not None:
+        if (replacement_hint := describe_replacement(path)) is not None:
             raise Problem("gone", replacement_hint)
-        for route in self._named:
+        for route in self._parameterized_routes:
             if method in route.methods and (match := route.path_regex.match(path)):
                 scope["path_params"] = {
                     name: route.param_convertors[name].convert(text) for name, text in match.groupdict().items()
                 }
                 return route
-        method_sets = [route.methods for route in (*self._fixed.values(), *self._named) if route.path_regex.match(path)]
+        method_sets = [
+            route.methods
+            for route in (*self._static_routes.values(), *self._parameterized_routes)
+            if route.path_regex.match(path)
+        ]
         if allowed_methods := set().union(*method_sets):
             allow = ", ".join(sorted(allowed_methods | ({"HEAD"} if "GET" in allowed_methods else set())))
             raise Problem(

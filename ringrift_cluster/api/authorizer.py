@@ -63,9 +63,9 @@ from statemachine.types import Scope
 log = logging.getLogger("ringrift.locks")
 
 #: After this long without a leader, a node with no root token rejects all tokens, since they may have been revoked.
-MAX_SILENCE_MS = 3_600_000
+MAX_LEADERLESS_MS = 3_600_000
 #: Minimum interval between log messages about denied requests. Every denial is still counted.
-LOG_EVERY_S = 1.0
+LOG_INTERVAL_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,8 +120,8 @@ class Authorizer:
         self._root = root.encode() if root else None
         self._replica = replica
         self._monotonic_s = monotonic_s
-        self._began_s = monotonic_s()
-        self._logged_s = -LOG_EVERY_S
+        self._started_s = monotonic_s()
+        self._logged_s = -LOG_INTERVAL_S
         self._unlogged = 0
         #: Number of denied requests, by reason.
         self.refused: Counter[str] = Counter()
@@ -135,7 +135,7 @@ class Authorizer:
         credentials = credentials.strip()
         token: Token | None
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
-            token = self._by_voter(request, relayed_caller, route)
+            token = self._by_relayed_caller(request, relayed_caller, route)
         elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
             token = self._by_proof(request, credentials, route)
         else:
@@ -167,7 +167,7 @@ class Authorizer:
             raise self._unknown(request, route, "the token is not known to this node")
         return token
 
-    def _by_voter(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
+    def _by_relayed_caller(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
         """Return the token record of a relayed request's caller, or None for the root token.
 
         If this node does not know the token, trust the name and scope that the forwarding voter reports.
@@ -213,7 +213,7 @@ class Authorizer:
         if state is None:
             reason = self._replica.status().trouble or "retry shortly"
             raise Problem("not_ready", f"this node has not received the cluster state yet: {reason}")
-        if self._root is None and self._silence_ms() > MAX_SILENCE_MS:
+        if self._root is None and self._silence_ms() > MAX_LEADERLESS_MS:
             raise Problem(
                 "not_ready",
                 "this node has had no contact with a leader for over an hour, so it cannot validate tokens; "
@@ -223,12 +223,12 @@ class Authorizer:
 
     def _silence_ms(self) -> int:
         """Return the time since the last contact with a leader, capped at the uptime of this process."""
-        return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._began_s) * 1000))
+        return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._started_s) * 1000))
 
     def _refusal(self, request: IncomingRequest, route: str, reason: str, code: str, message: str) -> Problem:
         self.refused[reason] += 1
         now = self._monotonic_s()
-        if now - self._logged_s >= LOG_EVERY_S:
+        if now - self._logged_s >= LOG_INTERVAL_S:
             client = request.scope.get("client") or ("?",)
             log.warning(
                 "event=request_refused reason=%s client=%s route=%s detail=%s unlogged=%d",
@@ -266,7 +266,7 @@ class Authorizer:
         if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
             raise self._forbidden(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
         if caller.peer:
-            for peer in self._nodes_of(effect, caller.peer):
+            for peer in self._reporting_nodes(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway(caller.peer, peer):
                     raise self._forbidden(
                         f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
@@ -281,7 +281,7 @@ class Authorizer:
         self.refused["forbidden"] += 1
         return Problem("forbidden", message)
 
-    def _nodes_of(self, effect: Struct, node: str) -> Iterable[str]:
+    def _reporting_nodes(self, effect: Struct, node: str) -> Iterable[str]:
         """Return the nodes that a command reports for: those that it identifies, or those that run its jobs.
 
         Any node with access to an object store may report that store's contents.

@@ -8,14 +8,14 @@ from typing import Any
 from ringrift_cluster.api.authorizer import ANONYMOUS, Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Disconnected, Problem
-from statemachine.replica import on_behalf
+from statemachine.replica import caller_authorization
 from statemachine.types import Scope
 
 
 class Call:
     """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
 
-    __slots__ = ("caller", "closes", "headers", "index", "needs", "receive", "scope", "services", "status")
+    __slots__ = ("caller", "close_connection", "headers", "index", "needs", "receive", "scope", "services", "status")
 
     def __init__(self, services: Services, scope: MutableMapping[str, Any], receive: Any) -> None:
         self.services = services
@@ -27,7 +27,7 @@ class Call:
         #: The response status. 0 means the status that the route declares.
         self.status = 0
         #: Whether to close the connection after the response, because much of the request body may be unread.
-        self.closes = False
+        self.close_connection = False
         #: The identity of the request's token.
         self.caller: Caller = ANONYMOUS
         #: The scope that the route requires, or None if it requires no token.
@@ -42,7 +42,7 @@ class Call:
         authorizer = self.services.authorizer
         if authorizer is not None:
             self.caller = authorizer.authenticate(self, needs, route_name(self.scope))
-            on_behalf.set(self.header(b"authorization"))
+            caller_authorization.set(self.header(b"authorization"))
         self.needs = needs
 
     def admitted(self) -> bool:
@@ -69,9 +69,9 @@ class Call:
         body: bytes = message.get("body", b"")
         if not message.get("more_body", False) and len(body) <= limit_bytes:
             return body
-        return await self._gathered(message, limit_bytes)
+        return await self._read_chunked_body(message, limit_bytes)
 
-    async def _gathered(self, message: Any, limit_bytes: int) -> bytes:
+    async def _read_chunked_body(self, message: Any, limit_bytes: int) -> bytes:
         """Read a body that arrives in chunks, enforcing both the per-request and the node-wide size limit."""
         services = self.services
         parts: list[bytes] = []
@@ -81,12 +81,12 @@ class Call:
                 part = message.get("body", b"")
                 parts.append(part)
                 size += len(part)
-                services.load.gathered_bytes += len(part)
+                services.load.buffered_body_bytes += len(part)
                 if size > limit_bytes:
                     raise Problem(
                         "too_large", f"the request body exceeds {limit_bytes} bytes; split it into smaller requests"
                     )
-                if services.load.gathered_bytes > services.limits.bodies_bytes:
+                if services.load.buffered_body_bytes > services.limits.bodies_bytes:
                     text = "this node is receiving too many large requests; retry later or use another node"
                     raise Problem("busy", text)
                 if not message.get("more_body", False):
@@ -95,7 +95,7 @@ class Call:
                 if message["type"] == "http.disconnect":
                     raise Disconnected
         finally:
-            services.load.gathered_bytes -= size
+            services.load.buffered_body_bytes -= size
 
 
 def route_name(scope: MutableMapping[str, Any]) -> str:

@@ -32,11 +32,11 @@ from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.autoscaler.policy import ScalingDecision
-from ringrift_cluster.config.members import urls_in_log
+from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import Names
-from ringrift_cluster.monitoring.alarms import KnownWorries
+from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
-from ringrift_cluster.monitoring.kept import Kept
+from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.ratings import Ratings
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
@@ -50,7 +50,7 @@ from statemachine.replica import Replica
 from statemachine.types import Beat
 
 #: Upper bounds of the latency histogram's buckets, in seconds.
-BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
+LATENCY_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 
 
 @dataclass(slots=True)
@@ -61,13 +61,13 @@ class RouteMetrics:
     path: str
     by_status: dict[int, int] = field(default_factory=dict)
     seconds: float = 0.0
-    #: One count per entry of `BOUNDS`, plus an overflow bucket.
-    buckets: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
+    #: One count per entry of `LATENCY_BUCKETS_S`, plus an overflow bucket.
+    buckets: list[int] = field(default_factory=lambda: [0] * (len(LATENCY_BUCKETS_S) + 1))
 
     def count(self, status: int, seconds: float) -> None:
         self.by_status[status] = self.by_status.get(status, 0) + 1
         self.seconds += seconds
-        self.buckets[bisect_left(BOUNDS, seconds)] += 1
+        self.buckets[bisect_left(LATENCY_BUCKETS_S, seconds)] += 1
 
 
 class Heartbeats(Protocol):
@@ -82,7 +82,7 @@ class Heartbeats(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class ShutdownOrder:
+class ShutdownRequest:
     """A request to shut down this node."""
 
     reason: str
@@ -96,7 +96,7 @@ class Process:
     """The status of the node process, and the callback that shuts it down."""
 
     #: Starts the shutdown and returns immediately.
-    shutdown: Callable[[ShutdownOrder], None]
+    shutdown: Callable[[ShutdownRequest], None]
     #: Returns true once the process is shutting down, so that streaming responses can finish.
     closing: Callable[[], bool] = bool
     #: Seconds since the last iteration of each essential loop (consensus, http, agent).
@@ -169,7 +169,7 @@ class RequestLoad:
     """The resources that requests currently use, and cumulative request metrics."""
 
     #: Total bytes buffered for request bodies that are arriving in chunks.
-    gathered_bytes: int = 0
+    buffered_body_bytes: int = 0
     streams: int = 0
     #: Number of blocking reads in progress.
     waits: int = 0
@@ -206,9 +206,9 @@ class Services:
     #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
     ratings: Ratings = field(default_factory=Ratings, init=False)
-    worries: KnownWorries = field(default_factory=KnownWorries, init=False)
+    worries: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
-    pipelines: Kept[Pipeline] = field(default_factory=lambda: Kept(times=4), init=False)
+    pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)
     #: The running or most recent trial run of a template.
     trial: TemplateTrial | None = field(default=None, init=False)
     #: The configured root token, which is authorized for everything.
@@ -232,4 +232,4 @@ class Services:
 
     def voter_address(self, node: str) -> str | None:
         """Return a voter's HTTP address from the cluster state, falling back to this node's configuration."""
-        return urls_in_log(self.replica.live_state()).get(node) or self.voters.get(node)
+        return voter_urls_from_state(self.replica.live_state()).get(node) or self.voters.get(node)

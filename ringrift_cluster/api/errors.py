@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import msgspec
 from fastapi import Response
 
-from executors.storage.disk_errors import trouble_behind
+from executors.storage.disk_errors import find_disk_cause
 from ringrift_cluster.protocol.problems import (
+    ERROR_KINDS,
     MEDIA_TYPE,
-    TABLE,
     LeaderHint,
     Problem,
     as_problem,
@@ -28,11 +28,14 @@ if TYPE_CHECKING:
 Header = tuple[bytes, bytes]
 
 
-def problem_of(error: Exception, call: Call) -> Problem:
+def exception_to_problem(error: Exception, call: Call) -> Problem:
     """Convert an exception from a route to a Problem. The code `unexpected` indicates a bug in this node."""
     if isinstance(error, Problem | Refused | ReplicaError):
         return as_problem(error)
-    if isinstance(error, OSError) and (disk_error := trouble_behind(error, call.services.files.blobs.root)) is not None:
+    if (
+        isinstance(error, OSError)
+        and (disk_error := find_disk_cause(error, call.services.files.blobs.root)) is not None
+    ):
         return Problem("no_room" if disk_error.is_full else "not_ready", f"on this node {disk_error}")
     # Do not reveal the exception's details to the client.
     request_line = f"{call.scope['method']} {call.scope['path']}"
@@ -41,12 +44,12 @@ def problem_of(error: Exception, call: Call) -> Problem:
 
 def rejection_problem(rejected: Rejected) -> Problem:
     """Convert a state machine rejection to a Problem. An unknown code from a newer release becomes a conflict."""
-    return Problem(rejected.code if rejected.code in TABLE else Code.CONFLICT, rejected.detail)
+    return Problem(rejected.code if rejected.code in ERROR_KINDS else Code.CONFLICT, rejected.detail)
 
 
 def added_headers(call: Call, given: Iterable[Header]) -> list[Header]:
     """Return the headers to add to a response: the applied Raft log index and the current leader."""
-    headers = [(b"connection", b"close")] if call.closes else []
+    headers = [(b"connection", b"close")] if call.close_connection else []
     if b"ringrift-index" in dict(given):
         return headers  # The replication stream sets its own index header.
     status = call.services.replica.status()
@@ -61,4 +64,4 @@ def problem_response(problem: Problem, services: Services, instance: str) -> Res
     leader = services.replica.status().leader_id
     hint = LeaderHint(leader, services.leader_address()) if leader else None
     body = msgspec.json.encode(problem_document(problem, instance, hint))
-    return Response(body, TABLE[problem.code].status, headers=problem_headers(problem), media_type=MEDIA_TYPE)
+    return Response(body, ERROR_KINDS[problem.code].status, headers=problem_headers(problem), media_type=MEDIA_TYPE)

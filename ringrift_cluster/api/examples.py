@@ -225,23 +225,25 @@ _FIELDS: dict[str, object] = {
 }
 
 
-def _made(kind: inspect.Type, name: str = "") -> Any:
+def _example_value(kind: inspect.Type, name: str = "") -> Any:
     """Return an example value of type `kind`, as plain data, for a field called `name`."""
     match kind:
         case inspect.Metadata():
-            return _made(kind.type, name)
+            return _example_value(kind.type, name)
         case inspect.UnionType():
-            return _made(kind.types[0], name)
+            return _example_value(kind.types[0], name)
         case inspect.StructType() | inspect.DataclassType():
             if kind.cls in _PARTS:
                 return as_json(_PARTS[kind.cls])
-            return {field.encode_name: _made(field.type, field.name) for field in kind.fields if field.required}
+            return {
+                field.encode_name: _example_value(field.type, field.name) for field in kind.fields if field.required
+            }
         case inspect.ListType() | inspect.VarTupleType():
-            return [_made(kind.item_type, name)]
+            return [_example_value(kind.item_type, name)]
         case inspect.TupleType():
-            return [_made(item_type, name) for item_type in kind.item_types]
+            return [_example_value(item_type, name) for item_type in kind.item_types]
         case inspect.DictType():
-            return {_made(kind.key_type, name): _made(kind.value_type, f"{name}.")}
+            return {_example_value(kind.key_type, name): _example_value(kind.value_type, f"{name}.")}
         case inspect.EnumType():
             return next(iter(kind.cls)).value
         case inspect.LiteralType():
@@ -260,8 +262,10 @@ EXAMPLES: dict[type, object] = {type(example): example for example in (*(body fo
 _PARTS = EXAMPLES | {type(example): example for example in (GPU, PEER, RESULT, MACHINE, VERSION)}
 
 
-def answer(kind: type, bodies: Sequence[type]) -> object:
+def example_response(kind: type, bodies: Sequence[type]) -> object:
     """Return an example response of type `kind` for a route that accepts the request types `bodies`."""
     return (
-        Outcome(_RESULTS[bodies[0]], 1204) if kind is Outcome else msgspec.convert(_made(inspect.type_info(kind)), kind)
+        Outcome(_RESULTS[bodies[0]], 1204)
+        if kind is Outcome
+        else msgspec.convert(_example_value(inspect.type_info(kind)), kind)
     )

@@ -10,7 +10,7 @@ from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
-from statemachine.commands import Command, Effect, effect_of, kind_of, level_of
+from statemachine.commands import Command, Effect, kind_of, level_of, unwrap_command
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
@@ -25,7 +25,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 
 #: The user-facing feature that each command belongs to. Commands that only the leader proposes are not listed.
-ASKED: dict[type[Struct], str] = {
+FEATURE_NAMES: dict[type[Struct], str] = {
     **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or A/B test"),
     **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
@@ -39,15 +39,15 @@ ASKED: dict[type[Struct], str] = {
 }
 
 
-def level_for(command: Command) -> int:
+def required_level(command: Command) -> int:
     """Return the feature level that a command requires. A setting change requires the level of its group."""
-    effect = effect_of(command)
+    effect = unwrap_command(command)
     if isinstance(effect, ChangeSetting):
         return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
     return level_of(effect)
 
 
-def asked_for(effect: Effect) -> str:
+def describe_feature(effect: Effect) -> str:
     if isinstance(effect, AddWork2):
         first = effect.takes[0]
         return f"using the output of work item {first.work!r} as the input {first.name!r}"
@@ -57,29 +57,31 @@ def asked_for(effect: Effect) -> str:
             if effect.name == "rentals"
             else f"the setting {effect.name}"
         )
-    return ASKED.get(type(effect)) or f"the command {kind_of(effect)}"
+    return FEATURE_NAMES.get(type(effect)) or f"the command {kind_of(effect)}"
 
 
-async def too_early(call: Call, commands: Iterable[Command]) -> dict[int, str]:
+async def feature_level_errors(call: Call, commands: Iterable[Command]) -> dict[int, str]:
     """Return an error message, by command index, for each command that requires a higher feature level."""
     state = call.services.replica.live_state()
     if state and state.cluster.feature_level >= SUPPORTED_FEATURE_LEVEL:
         return {}
-    gated_commands = {index: command for index, command in enumerate(commands) if level_for(command) > 1}
-    if not gated_commands or (state and state.cluster.feature_level >= max(map(level_for, gated_commands.values()))):
+    gated_commands = {index: command for index, command in enumerate(commands) if required_level(command) > 1}
+    if not gated_commands or (
+        state and state.cluster.feature_level >= max(map(required_level, gated_commands.values()))
+    ):
         return {}
     # Use a linearizable read, because this node may not have applied a recent increase of the level yet.
     level = await read_state(
         call, lambda state: state.cluster.feature_level, View(consistency=Consistency.LINEARIZABLE)
     )
     return {
-        index: f"{asked_for(effect_of(command))} {level_sentence(level_for(command), level)}"
+        index: f"{describe_feature(unwrap_command(command))} {level_required_message(required_level(command), level)}"
         for index, command in gated_commands.items()
-        if level_for(command) > level
+        if required_level(command) > level
     }
 
 
-def level_sentence(needed: int, level: int) -> str:
+def level_required_message(needed: int, level: int) -> str:
     """Return the end of an error message, which explains that a feature requires a higher feature level."""
     return (
         f"requires feature level {needed}, but the cluster is at level {level}; when every node runs a release that "

@@ -27,11 +27,11 @@ from starlette.responses import StreamingResponse
 
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.writes import record_act
-from ringrift_cluster.config.members import urls_in_log
+from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import NOT_SENT
-from ringrift_cluster.protocol.problems import TABLE, BrokenOff, Problem, read_problem
-from ringrift_cluster.relay.asgi_request import AnswerBroken, AsgiApp, AsgiRequest
+from ringrift_cluster.protocol.problems import ERROR_KINDS, BrokenOff, Problem, read_problem
+from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     MAX_BODY_BYTES,
     MAX_QUERY_CHARS,
@@ -45,7 +45,7 @@ from ringrift_cluster.relay.protocol import (
     encode_frame,
     encode_message,
 )
-from ringrift_cluster.relay.server import NoAnswer, NoChannel, TunnelBusy
+from ringrift_cluster.relay.server import NoChannel, NoResponse, TunnelBusy
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.types import Id, Scope
@@ -54,17 +54,17 @@ log = logging.getLogger("ringrift.relay")
 
 FRAMES_MEDIA_TYPE = "application/vnd.ringrift.frames"
 FORWARD_PATH = "/relay/forward"
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 #: Timeout for a voter's response. The voter has its own timeout for the target's response headers and reports it.
-HEAD_S = 15.0
+RESPONSE_TIMEOUT_S = 15.0
 #: Total retry time and pause between retries, which cover a tunnel that moves to another voter.
 RETRY_S, PAUSE_S = 4.0, 0.3
-#: Maximum `wait` of a forwarded read. It must be well below `HEAD_S`.
+#: Maximum `wait` of a forwarded read. It must be well below `RESPONSE_TIMEOUT_S`.
 MAX_WAIT_S = 5.0
 #: Limits for the target's error response: bytes to read, seconds to wait, and characters of detail to pass on.
-REFUSAL_BYTES, REFUSAL_S, DETAIL_CHARS = 64 * 1024, 5.0, 1000
+MAX_ERROR_BYTES, ERROR_READ_TIMEOUT_S, DETAIL_CHARS = 64 * 1024, 5.0, 1000
 #: Error codes that mean that a voter did not forward the request, so another voter can be tried.
-NOT_FORWARDED = frozenset(code for code, kind in TABLE.items() if kind.ask_another)
+NOT_FORWARDED = frozenset(code for code, kind in ERROR_KINDS.items() if kind.ask_another)
 #: Paths whose 503 responses have a body that monitoring tools read.
 PROBES = frozenset({"/health", "/ready"})
 
@@ -99,7 +99,7 @@ class ForwardBody(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True, slots=True)
-class ForwardedAnswer:
+class NodeResponse:
     """The response of another node. The owner must call `leave`, whether or not it reads the whole body.
 
     `pieces` yields the body in chunks, and raises BrokenOff if it is interrupted. Empty chunks are keep-alives.
@@ -114,7 +114,7 @@ class NotForwarded(Problem):
     """Forwarding failed and is safe to retry, because the request did not reach its target or was a read."""
 
 
-async def forward_request(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer:
+async def forward_request(call: Call, node: str, request: ForwardedRequest) -> NodeResponse:
     """Send a request to `node` by any available route and return the response. Raises Problem on failure."""
     check_allowed(call, request)
     services = call.services
@@ -125,12 +125,12 @@ async def forward_request(call: Call, node: str, request: ForwardedRequest) -> F
     deadline_s = services.monotonic_s() + RETRY_S
     while True:
         try:
-            response = await ask_directly(call, node, request) or await _ask_voters(call, node, request)
+            response = await send_directly(call, node, request) or await _send_via_voters(call, node, request)
         except NotForwarded as problem:
             if services.monotonic_s() > deadline_s:
                 raise Problem(problem.code, problem.detail) from None
         else:
-            return response if response.head.status < 300 else await _refusal(node, request, response)
+            return response if response.head.status < 300 else await _handle_error_response(node, request, response)
         await asyncio.sleep(PAUSE_S)
 
 
@@ -146,19 +146,19 @@ def check_allowed(call: Call, request: ForwardedRequest) -> AllowedRequest:
         raise Problem("forbidden", f"token {call.caller.name!r} lacks the required scope {rule.scope}")
     if len(request.body) > MAX_BODY_BYTES or len(request.query) > MAX_QUERY_CHARS:
         raise Problem("too_large", f"the request is too large to forward; the body limit is {MAX_BODY_BYTES} bytes")
-    if _waits_long(request.query):
+    if _wait_exceeds_limit(request.query):
         raise Problem(Code.INVALID, f"invalid query: `wait` must be at most {MAX_WAIT_S:g} s in a forwarded request")
     return rule
 
 
-def _waits_long(query: str) -> bool:
+def _wait_exceeds_limit(query: str) -> bool:
     try:
         return any(not float(value) <= MAX_WAIT_S for name, value in parse_qsl(query) if name == "wait")
     except ValueError:
         return False  # The target node reports a non-numeric value.
 
 
-async def ask_directly(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer | None:
+async def send_directly(call: Call, node: str, request: ForwardedRequest) -> NodeResponse | None:
     """Send the request if `node` is this node or has a tunnel to it, and return None otherwise. Raises Problem."""
     services = call.services
     tunnel, own_app = services.links.tunnel_server, services.links.own_app
@@ -171,7 +171,7 @@ async def ask_directly(call: Call, node: str, request: ForwardedRequest) -> Forw
     caller = RelayedCaller(call.caller.name, call.caller.scope, call.caller.peer)
     tunnel_request = TunnelRequest("0", request.method, request.path, request.query, request.body, caller)
     if own_app is not None and is_local:
-        return await _ask_own_app(own_app, tunnel_request)
+        return await _send_to_own_app(own_app, tunnel_request)
     assert tunnel is not None
     try:
         answer = await tunnel.ask(node, tunnel_request)
@@ -179,26 +179,28 @@ async def ask_directly(call: Call, node: str, request: ForwardedRequest) -> Forw
         return None
     except TunnelBusy as error:
         raise Problem("busy", str(error)) from None
-    except NoAnswer as error:
-        raise _unanswered(request, str(error)) from None
+    except NoResponse as error:
+        raise _no_response_problem(request, str(error)) from None
 
     async def leave() -> None:
         answer.leave()
 
-    return ForwardedAnswer(answer.head, _unbroken(answer.pieces), leave)
+    return NodeResponse(answer.head, _translate_stream_errors(answer.pieces), leave)
 
 
-async def _ask_own_app(app: AsgiApp, sent: TunnelRequest) -> ForwardedAnswer:
+async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
     asgi_request = AsgiRequest(app, sent)
     await asgi_request.__aenter__()
     try:
-        return ForwardedAnswer(await asgi_request.head(), _unbroken(asgi_request.pieces()), asgi_request.close)
+        return NodeResponse(
+            await asgi_request.head(), _translate_stream_errors(asgi_request.pieces()), asgi_request.close
+        )
     except BaseException:
         await asgi_request.close()
         raise
 
 
-async def _ask_voters(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer:
+async def _send_via_voters(call: Call, node: str, request: ForwardedRequest) -> NodeResponse:
     """Forward the request through another voter. Raises Problem, or NotForwarded if no voter can reach the node."""
     services, voters = call.services, voter_addresses(call)
     status = services.replica.status()
@@ -213,7 +215,7 @@ async def _ask_voters(call: Call, node: str, request: ForwardedRequest) -> Forwa
     )
     for voter in [node] if node in voters else other_voters:
         try:
-            response = await _ask_voter(call, services.links.http, voters[voter], node, request)
+            response = await _send_via_voter(call, services.links.http, voters[voter], node, request)
         except NotForwarded as error:
             problem = error if error.code != "no_channel" else problem
             continue
@@ -223,9 +225,9 @@ async def _ask_voters(call: Call, node: str, request: ForwardedRequest) -> Forwa
     raise problem
 
 
-async def _ask_voter(
+async def _send_via_voter(
     call: Call, http: httpx.AsyncClient, url: str, node: str, request: ForwardedRequest
-) -> ForwardedAnswer:
+) -> NodeResponse:
     """Forward the request through the voter at `url`. Raises Problem or NotForwarded on failure."""
     body = msgspec.json.decode(request.body) if request.body else None
     forward_body = ForwardBody(node, request.path, request.method, request.query, body, framed=True)
@@ -237,7 +239,7 @@ async def _ask_voter(
         url + FORWARD_PATH,
         content=msgspec.json.encode(forward_body),
         headers=headers,
-        timeout=httpx.Timeout(HEAD_S, connect=CONNECT_S),
+        timeout=httpx.Timeout(RESPONSE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
     )
     try:
         response = await http.send(http_request, stream=True)
@@ -247,19 +249,21 @@ async def _ask_voter(
     except httpx.HTTPError as error:
         if request.method == "GET":
             raise NotForwarded("no_channel", f"the voter at {url} did not respond") from None
-        raise _unanswered(request, f"the voter that forwards requests to {node} did not respond: {error!r}") from None
+        raise _no_response_problem(
+            request, f"the voter that forwards requests to {node} did not respond: {error!r}"
+        ) from None
     try:
         if response.status_code != httpx.codes.OK:
             problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
             await response.aclose()
             if problem.code in NOT_FORWARDED:
                 raise NotForwarded(problem.code, problem.detail)
-            raise Problem(problem.code if problem.code in TABLE else "unreachable", problem.detail)
-        chunks = _unframed(response)
-        return ForwardedAnswer(decode_head(await anext(chunks, b"")), _unbroken(chunks), response.aclose)
+            raise Problem(problem.code if problem.code in ERROR_KINDS else "unreachable", problem.detail)
+        chunks = _frame_payloads(response)
+        return NodeResponse(decode_head(await anext(chunks, b"")), _translate_stream_errors(chunks), response.aclose)
     except (httpx.HTTPError, BrokenFrame) as error:
         await response.aclose()
-        raise _unanswered(
+        raise _no_response_problem(
             request, f"the response from {node} was interrupted: {str(error) or type(error).__name__}"
         ) from None
     except asyncio.CancelledError:
@@ -267,7 +271,7 @@ async def _ask_voter(
         raise
 
 
-async def _unframed(response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes, None]:
     """Yield the payloads of a framed response. Raises HTTPError or BrokenFrame."""
     frames = ChannelDecoder()
     async for data in response.aiter_raw():
@@ -277,24 +281,24 @@ async def _unframed(response: httpx.Response) -> AsyncGenerator[bytes, None]:
         raise BrokenFrame("the response ended in the middle of a frame")
 
 
-async def _unbroken(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _translate_stream_errors(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
     """Yield the chunks of `pieces`, converting transport errors to BrokenOff."""
     try:
         async with aclosing(pieces):
             async for chunk in pieces:
                 yield chunk
-    except (AnswerBroken, NoAnswer, BrokenFrame, httpx.HTTPError) as error:
+    except (IncompleteResponse, NoResponse, BrokenFrame, httpx.HTTPError) as error:
         raise BrokenOff(str(error) or type(error).__name__) from error
 
 
-def _unanswered(request: ForwardedRequest, message: str) -> Problem:
+def _no_response_problem(request: ForwardedRequest, message: str) -> Problem:
     return Problem("unreachable" if request.method == "GET" else "outcome_unknown", message)
 
 
-async def _refusal(node: str, request: ForwardedRequest, answer: ForwardedAnswer) -> ForwardedAnswer:
+async def _handle_error_response(node: str, request: ForwardedRequest, answer: NodeResponse) -> NodeResponse:
     """Raise the target's error response as a Problem. A probe's 503 is returned instead, without the leader address."""
     try:
-        body = await _beginning(answer)
+        body = await _read_error_body(answer)
     finally:
         await answer.leave()
     status, media_type = answer.head.status, answer.head.media_type
@@ -304,34 +308,34 @@ async def _refusal(node: str, request: ForwardedRequest, answer: ForwardedAnswer
         except UNDECODABLE:
             raise Problem("unreachable", f"cannot decode the response from {node!r}") from None
         document.pop("leader", None)
-        return _complete(answer.head, msgspec.json.encode(document))
+        return _buffered_response(answer.head, msgspec.json.encode(document))
     problem = read_problem(body)
     detail = problem.detail[:DETAIL_CHARS] or f"node {node!r} responded with status {status}"
-    raise Problem(problem.code, detail) if problem.code in TABLE else _unanswered(request, detail)
+    raise Problem(problem.code, detail) if problem.code in ERROR_KINDS else _no_response_problem(request, detail)
 
 
-async def _beginning(answer: ForwardedAnswer) -> bytes:
+async def _read_error_body(answer: NodeResponse) -> bytes:
     """Read the start of a response body, which is enough to hold any error response."""
     body = b""
     try:
-        async with asyncio.timeout(REFUSAL_S), aclosing(answer.pieces) as chunks:
+        async with asyncio.timeout(ERROR_READ_TIMEOUT_S), aclosing(answer.pieces) as chunks:
             async for chunk in chunks:
                 body += chunk
-                if len(body) > REFUSAL_BYTES:
+                if len(body) > MAX_ERROR_BYTES:
                     break
     except (TimeoutError, BrokenOff) as error:
         log.info("event=refusal_not_read reason=%s", error)
     return body
 
 
-def _complete(head: AnswerHead, body: bytes) -> ForwardedAnswer:
+def _buffered_response(head: AnswerHead, body: bytes) -> NodeResponse:
     async def pieces() -> AsyncGenerator[bytes, None]:
         yield body
 
     async def leave() -> None:
         return
 
-    return ForwardedAnswer(head, pieces(), leave)
+    return NodeResponse(head, pieces(), leave)
 
 
 # Responses to the client
@@ -357,11 +361,11 @@ class ForwardedResponse(StreamingResponse):
             await self._leave()
 
 
-def as_response(answer: ForwardedAnswer) -> ForwardedResponse:
+def as_response(answer: NodeResponse) -> ForwardedResponse:
     return ForwardedResponse(answer.pieces, answer.leave, answer.head.media_type, answer.head.status)
 
 
-def as_framed_response(answer: ForwardedAnswer) -> ForwardedResponse:
+def as_framed_response(answer: NodeResponse) -> ForwardedResponse:
     """Return the response in frames, so that the forwarding node can detect a truncated or stalled response."""
 
     async def frames() -> AsyncGenerator[bytes, None]:
@@ -373,7 +377,7 @@ def as_framed_response(answer: ForwardedAnswer) -> ForwardedResponse:
     return ForwardedResponse(frames(), answer.leave, FRAMES_MEDIA_TYPE)
 
 
-def with_deadline(answer: ForwardedAnswer, seconds: float) -> ForwardedAnswer:
+def with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
     """Return a response that raises BrokenOff if it is not complete within `seconds`, regardless of keep-alives."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + seconds
@@ -412,4 +416,4 @@ async def post_to_node(call: Call, node: str | None, path: str, body: Struct) ->
 
 def voter_addresses(call: Call) -> dict[str, str]:
     """Return the HTTP addresses of all voters, including this node if it is one."""
-    return urls_in_log(call.services.replica.live_state()) or dict(call.services.voters)
+    return voter_urls_from_state(call.services.replica.live_state()) or dict(call.services.voters)

@@ -42,7 +42,7 @@ def refuses(*codes: str) -> Responses:
     """Return a `responses=` value that declares the error codes of a route."""
     responses: Responses = {}
     for code in codes:
-        responses.setdefault(problems.TABLE[code].status, {"codes": []})["codes"].append(code)
+        responses.setdefault(problems.ERROR_KINDS[code].status, {"codes": []})["codes"].append(code)
     return responses
 
 
@@ -94,16 +94,16 @@ def body_example(route: ApiRoute) -> Any:
     return as_json(examples.EXAMPLES[route.bodies[0]])
 
 
-def answers(route: ApiRoute) -> dict[int, dict[str, Any]]:
+def success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
     """Return the media types of a route's successful responses, by status."""
     declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
     if not route.answers:
         return {status: response["content"] for status, response in declared.items()}
-    example = as_json(examples.answer(route.answers[0], route.bodies))
+    example = as_json(examples.example_response(route.answers[0], route.bodies))
     return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
-def _codes(route: ApiRoute) -> Iterator[str]:
+def _error_codes(route: ApiRoute) -> Iterator[str]:
     """Yield the error codes that a route can return, based on its method, scope and parameters."""
     yield from ("request_timeout", "uri_too_long", "headers_too_large", "stale", "halted", "unexpected")
     if route.scope is not None:
@@ -130,15 +130,15 @@ def _codes(route: ApiRoute) -> Iterator[str]:
 
 def _responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
     responses: dict[int, dict[str, Any]] = {}
-    for status, content in answers(route).items():
+    for status, content in success_responses(route).items():
         if route.answers:
             content = {JSON: {"schema": _any_of(route.answers, schemas), **content[JSON]}}
         responses[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
     by_status: dict[int, dict[str, None]] = {}
-    for code in _codes(route):
-        by_status.setdefault(problems.TABLE[code].status, {})[str(code)] = None
+    for code in _error_codes(route):
+        by_status.setdefault(problems.ERROR_KINDS[code].status, {})[str(code)] = None
     for status, codes in by_status.items():
-        text = "; ".join(f"`{code}`: {problems.TABLE[code].title}" for code in codes)
+        text = "; ".join(f"`{code}`: {problems.ERROR_KINDS[code].title}" for code in codes)
         # A probe also has a 503 response with its own body, so the status may already be listed.
         responses.setdefault(status, {"description": text, "content": {}})["content"] |= _PROBLEM
     return {str(status): response for status, response in sorted(responses.items())}

@@ -23,7 +23,7 @@ K = TypeVar("K")
 R = TypeVar("R", bound=Struct)
 
 #: Maximum number of rows that one page examines, so that a read does not block the state machine's thread for long.
-SCAN_ROWS = 5_000
+MAX_SCANNED_ROWS = 5_000
 #: Maximum time that one query of `read_each` spends on the state machine's thread.
 SLICE_S = 0.01
 
@@ -90,7 +90,7 @@ def unknown_config(key: str, known: Iterable[str]) -> Problem:
     return Problem(Code.NOT_FOUND, f"unknown game config {key!r}{hint}")
 
 
-def asked_configs(state: State, config: str) -> list[str]:
+def requested_configs(state: State, config: str) -> list[str]:
     """Return `[config]`, or all game configs if `config` is empty. Raises Problem if the config is unknown."""
     known_configs = sorted({*state.configs(), *state.totals, *state.index.standings})
     if config and config not in {*known_configs, *(group for _, group, _ in state.index.groups())}:
@@ -104,10 +104,10 @@ def check_status(status: str, known: type[StrEnum]) -> None:
         raise Problem(Code.INVALID, f"unknown status {status!r}; expected one of {', '.join(known)}")
 
 
-def page_of(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:
+def paginate(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:
     """Return a page of the rows that satisfy `keep`, newest first, and the next cursor (empty after the last page).
 
-    A page may be short or empty even if more rows follow, because the scan stops after `SCAN_ROWS` rows.
+    A page may be short or empty even if more rows follow, because the scan stops after `MAX_SCANNED_ROWS` rows.
     """
     if cursor.after and cursor.after not in rows:
         raise Problem(
@@ -122,6 +122,6 @@ def page_of(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tu
         row = rows[key]
         if keep(row):
             page.append(row)
-        if len(page) >= cursor.limit or examined >= SCAN_ROWS:
+        if len(page) >= cursor.limit or examined >= MAX_SCANNED_ROWS:
             return page, key
     return page, ""

@@ -37,7 +37,7 @@ from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import STREAM, open_stream, unsupported_dependencies
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.compat.reports import OldReport, names_item
+from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
 from ringrift_cluster.protocol import decoding
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
@@ -47,12 +47,12 @@ from statemachine.types import Scope
 
 MSGPACK = b"application/msgpack"
 #: Interval at which the token of an open stream is checked again.
-LOOK_S = 1.0
+TOKEN_CHECK_INTERVAL_S = 1.0
 
 _encode = msgspec.json.Encoder().encode
 
 
-class _Any(PathConvertor):
+class _AnyPathConvertor(PathConvertor):
     """The `{name:any}` path converter. It matches the rest of the path, even newlines, so the route can validate it.
 
     A leading tilde, which no valid name has, escapes a name: /work/~pending is the item called `pending`, while
@@ -65,7 +65,7 @@ class _Any(PathConvertor):
         return value[1:] if value.startswith(("/", "~")) else value
 
 
-register_url_convertor("any", _Any())
+register_url_convertor("any", _AnyPathConvertor())
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,7 @@ class _BodyReader:
         custom_decoder: DecodedBy | None = annotations.get(DecodedBy)
         self.kinds = members(hint)
         self._kind: Any = reduce(or_, self.kinds)
-        self._old: OldReport | None = annotations.get(OldReport)
+        self._old: LegacyReport | None = annotations.get(LegacyReport)
         self._decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
         self._decode_msgpack = None if custom_decoder else msgspec.msgpack.Decoder(self._kind).decode
 
@@ -119,21 +119,21 @@ class _BodyReader:
             return decoding.decode_json(self._decode_json, raw, self._kind)
         except decoding.Undecodable as error:
             payload = decoding.decode_plain(raw) if self._old is not None else None
-            if self._old is None or not names_item(payload):
-                raise self._unreadable(error) from None
-            translated = await _translated(call, self._old, payload)
+            if self._old is None or not is_legacy_report(payload):
+                raise self._invalid_body_problem(error) from None
+            translated = await _translate_legacy_report(call, self._old, payload)
         try:
             return decoding.decode_json(self._decode_json, _encode(translated), self._kind)
         except decoding.Undecodable as error:
-            raise self._unreadable(error) from None
+            raise self._invalid_body_problem(error) from None
 
-    def _unreadable(self, error: decoding.Undecodable) -> Problem:
+    def _invalid_body_problem(self, error: decoding.Undecodable) -> Problem:
         is_field_missing = "missing required field" in str(error)
         example = f"; for example {_encode(EXAMPLES[self.kinds[0]]).decode()}" if is_field_missing else ""
         return Problem(Code.INVALID, f"invalid request body: {error}{example}")
 
 
-async def _translated(call: Call, old: OldReport, given: dict[str, Any]) -> dict[str, Any]:
+async def _translate_legacy_report(call: Call, old: LegacyReport, given: dict[str, Any]) -> dict[str, Any]:
     """Convert a report in the legacy worker format to the current format. Raises Refused."""
     node = str(given.get("node_id") or call.caller.peer)
     # Use a linearizable read, because the worker may have claimed the item through another node.
@@ -221,7 +221,7 @@ class ApiRoute(APIRoute):
             else:
                 result = await self.endpoint(call, **arguments)
             if isinstance(result, StreamingResponse):
-                result.body_iterator = while_admitted(call, cast(AsyncGenerator[Any, None], result.body_iterator))
+                result.body_iterator = while_authorized(call, cast(AsyncGenerator[Any, None], result.body_iterator))
             if isinstance(result, Response):
                 await result(scope, call.receive, send)
                 return
@@ -232,13 +232,13 @@ class ApiRoute(APIRoute):
         await send({"type": "http.response.body", "body": body})
 
 
-async def while_admitted(call: Call, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
+async def while_authorized(call: Call, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
     """Yield the chunks of a stream for as long as the caller's token remains valid."""
     checked_s = call.services.monotonic_s()
     async with aclosing(parts):
         async for part in parts:
             now_s = call.services.monotonic_s()
-            if now_s - checked_s >= LOOK_S:
+            if now_s - checked_s >= TOKEN_CHECK_INTERVAL_S:
                 checked_s = now_s
                 if not call.admitted():
                     return  # The response headers have already been sent, so the stream can only be ended.

@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import uvicorn
 
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import LOG_EVERY_S
+from ringrift_cluster.api.authorizer import LOG_INTERVAL_S
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.config.members import urls_in_log
-from ringrift_cluster.connections.cross_site import Headers, Names, names_of, why_refused
+from ringrift_cluster.config.members import voter_urls_from_state
+from ringrift_cluster.connections.cross_site import Headers, Names, accepted_host_names, why_refused
 from ringrift_cluster.connections.limits import Connections
 from ringrift_cluster.connections.listener import HasTransport, HttpListener
 
@@ -30,7 +30,7 @@ class NodeHttpServer(uvicorn.Server):
     def __init__(self, config: uvicorn.Config, connections: Connections, *, clear_too: bool = False) -> None:
         super().__init__(config)
         self._connections = connections
-        self._clear_too = clear_too
+        self._allow_plaintext = clear_too
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -53,14 +53,14 @@ class NodeHttpServer(uvicorn.Server):
                 connections.refusals,
                 handshakes=connections.limits.handshakes,
                 make_room=connections.make_room,
-                clear_too=self._clear_too,
+                clear_too=self._allow_plaintext,
             )
             for listening_socket in sockets or ()
         ]
         self.started = True
 
 
-def _guard(services: Services) -> Callable[[bytes, Headers], str]:
+def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
     """Return a check that rejects cross-site requests, using `why_refused` with this node's host names.
 
     The reason is also logged, because monitoring tools usually show only the status code.
@@ -73,11 +73,11 @@ def _guard(services: Services) -> Callable[[bytes, Headers], str]:
         reason = why_refused(method, headers, local_names)
         if reason:
             # Other nodes use the address with which a voter was added, even if its flags have changed since.
-            urls = urls_in_log(services.replica.live_state()).values()
-            voter_names = names_of(urlsplit(url).hostname or "" for url in urls)
+            urls = voter_urls_from_state(services.replica.live_state()).values()
+            voter_names = accepted_host_names(urlsplit(url).hostname or "" for url in urls)
             reason = why_refused(method, headers, Names(local_names.hosts | voter_names.hosts, local_names.pages))
         if reason and (now_s := services.monotonic_s()) >= quiet_until_s:
-            quiet_until_s = now_s + LOG_EVERY_S
+            quiet_until_s = now_s + LOG_INTERVAL_S
             log.warning("event=request_refused reason=other_site detail=%s", reason)
         return reason
 
@@ -95,7 +95,9 @@ def http_server(
         uvicorn.Config(
             create_app(services),
             # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
-            http=connections.protocol(_guard(services)) if services.authorizer is None else connections.protocol(),
+            http=connections.protocol(_cross_site_guard(services))
+            if services.authorizer is None
+            else connections.protocol(),
             ws="none",
             loop="asyncio",
             lifespan="off",

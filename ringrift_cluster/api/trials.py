@@ -18,10 +18,10 @@ from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, St
 from statemachine.settings.templates import Template
 
 #: Maximum number of lines and bytes that are returned from the end of the process's stdout and stderr.
-LINES, TAIL_BYTES = 100, 32 * 1024
-LOOK_S = 0.5
+TAIL_LINES, TAIL_BYTES = 100, 32 * 1024
+POLL_INTERVAL_S = 0.5
 #: Keep-alive interval while the process reports nothing. Clients and proxies close idle connections.
-BEAT_S = 10.0
+KEEPALIVE_INTERVAL_S = 10.0
 
 
 class TemplateTrial:
@@ -36,7 +36,7 @@ class TemplateTrial:
         self._body = body
         self._program_env_file = program_env_file
         self._stopped = threading.Event()
-        self._seen = asyncio.Queue[Seen]()
+        self._events = asyncio.Queue[Seen]()
         self._loop = asyncio.get_running_loop()
         self._thread = threading.Thread(target=self._run, name="trial", daemon=True)
 
@@ -50,18 +50,20 @@ class TemplateTrial:
         """Stop the process in the same way that the cluster stops a job."""
         self._stopped.set()
 
-    async def lines(self, closing: Callable[[], bool], beat_s: float = BEAT_S) -> AsyncGenerator[bytes, None]:
+    async def lines(
+        self, closing: Callable[[], bool], beat_s: float = KEEPALIVE_INTERVAL_S
+    ) -> AsyncGenerator[bytes, None]:
         """Yield one JSON line per trial event, and empty lines as keep-alives while the process runs."""
         idle_s = 0.0
         while not closing():
             running = self.is_running()
             try:
-                async with asyncio.timeout(LOOK_S):
-                    event = await self._seen.get()
+                async with asyncio.timeout(POLL_INTERVAL_S):
+                    event = await self._events.get()
             except TimeoutError:
                 if not running:
                     raise BrokenOff("the trial run ended without a result; see the node log for the cause") from None
-                idle_s += LOOK_S
+                idle_s += POLL_INTERVAL_S
                 if idle_s >= beat_s:
                     idle_s = 0.0
                 yield b"" if idle_s else b"\n"
@@ -72,10 +74,10 @@ class TemplateTrial:
                 return
         raise BrokenOff("this node is shutting down")
 
-    def _tell(self, event: Seen) -> None:
+    def _publish(self, event: Seen) -> None:
         # After the node has shut down, the event loop is closed and no client is reading.
         with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._seen.put_nowait, event)
+            self._loop.call_soon_threadsafe(self._events.put_nowait, event)
 
     def _run(self) -> None:
         body = self._body
@@ -92,16 +94,16 @@ class TemplateTrial:
                 grace_s=body.grace_seconds,
                 program_env_file=self._program_env_file,
             )
-            self._tell(Started(self._node_id, str(trial.folder.path), trial.rendered.argv))
+            self._publish(Started(self._node_id, str(trial.folder.path), trial.rendered.argv))
             report = trial.run(
                 stop_after_s=body.stop_after_seconds,
-                on_progress=lambda progress: self._tell(Advanced(progress)),
+                on_progress=lambda progress: self._publish(Advanced(progress)),
                 interrupted=self._stopped.is_set,
             )
         except (TrialError, OSError) as error:
-            self._tell(NotTried(str(error)))
+            self._publish(NotTried(str(error)))
             return
         output_tails = {
-            stream: tail_file(trial.folder.path, stream, LINES, TAIL_BYTES) for stream in ("stdout", "stderr")
+            stream: tail_file(trial.folder.path, stream, TAIL_LINES, TAIL_BYTES) for stream in ("stdout", "stderr")
         }
-        self._tell(Ended(report, **output_tails))
+        self._publish(Ended(report, **output_tails))

@@ -19,11 +19,11 @@ from ringrift_cluster.connections.limits import plain_response, refusal_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import Health, Readiness
 
-REQUEST_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 
 
 @contextlib.asynccontextmanager
-async def answer_while_waiting(
+async def serve_while_waiting(
     listener: socket.socket, tls: ssl.SSLContext | None, node_id: str, reason: Callable[[], str]
 ) -> AsyncIterator[None]:
     """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits."""
@@ -44,7 +44,7 @@ async def answer_while_waiting(
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # This task is cancelled when the node stops or restarts, which Python 3.11 would log as an error.
         with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
-            async with asyncio.timeout(REQUEST_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1:2]
                 writer.write(answer(b"".join(target).partition(b"?")[0]))
                 await writer.drain()

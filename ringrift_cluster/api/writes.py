@@ -9,7 +9,7 @@ import msgspec
 
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.errors import rejection_problem
-from ringrift_cluster.api.feature_levels import too_early
+from ringrift_cluster.api.feature_levels import feature_level_errors
 from ringrift_cluster.controllers.health.heartbeat_batches import batches
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
@@ -21,14 +21,14 @@ from statemachine.errors import Code, Rejected, Result
 from statemachine.replica import OutcomeUnknown, ReplicaError
 
 #: How long a request ID is retained for deduplication, measured on the cluster clock.
-REQUEST_LIFE_MS = 10 * 60_000
+REQUEST_ID_TTL_MS = 10 * 60_000
 #: Maximum size of one proposal. It is below the size at which a Raft log entry is considered full.
 _BATCH_BYTES = 384 * 1024
 #: Maximum number of commands in one proposal. It is below the limit for one Raft log entry.
 _BATCH_COMMANDS = 500
 REQUEST_ID = b"request-id"
 #: Timeout for recording the audit event of an action that is not a command.
-NOTE_S = 2.0
+AUDIT_TIMEOUT_S = 2.0
 
 log = logging.getLogger("ringrift.api")
 
@@ -59,7 +59,7 @@ async def propose(call: Call, commands: Sequence[Command]) -> list[Result]:
     earlier entry was already committed, the error is OutcomeUnknown, because the call partly took effect.
     """
     encoded = [_authorize_and_encode(call, command) for command in commands]
-    level_errors = await too_early(call, (checked.command for checked in encoded))
+    level_errors = await feature_level_errors(call, (checked.command for checked in encoded))
     allowed = (
         [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded
     )
@@ -85,7 +85,7 @@ async def _commit(call: Call, batch: Sequence[bytes], done: int) -> tuple[Result
     return proposed.results
 
 
-def id_of(call: Call, given: str | None, kind: str) -> str:
+def new_resource_id(call: Call, given: str | None, kind: str) -> str:
     """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
 
@@ -111,7 +111,7 @@ async def commit_once(call: Call, command: Effect, request_id: str) -> Outcome:
     request = request_id or call.header(REQUEST_ID)
     if not request:
         return await commit(call, command)
-    expires = call.services.replica.status().clock_ms + REQUEST_LIFE_MS
+    expires = call.services.replica.status().clock_ms + REQUEST_ID_TTL_MS
     return await commit(call, Once(request=request, expires_at_ms=expires, command=command))
 
 
@@ -136,7 +136,7 @@ async def record_act(call: Call, act: str, target: str = "", *, unnamed: str = "
         return
     try:
         await call.services.replica.propose(
-            [encode_command(RecordAct(by=by, act=act, target=target))], timeout_s=NOTE_S
+            [encode_command(RecordAct(by=by, act=act, target=target))], timeout_s=AUDIT_TIMEOUT_S
         )
     except ReplicaError as error:
         log.warning("event=act_not_recorded by=%s act=%s target=%s reason=%s", by, act, target, error)

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.nodes.rentals import TRIALS, may_be_ours, stem_of
+from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, machine_name_prefix, may_be_ours
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.state import State
@@ -22,7 +22,7 @@ HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
 MONTH_MS = 30 * DAY_MS
 #: Minimum time that the node of a new machine is given to join, even if `idle_ms` is shorter.
-JOIN_MS = HOUR_MS
+MIN_JOIN_TIMEOUT_MS = HOUR_MS
 
 
 class RentalCosts(Struct, frozen=True):
@@ -33,7 +33,7 @@ class RentalCosts(Struct, frozen=True):
     month: int
 
 
-def spent(rentals: Rentals, now_ms: int) -> RentalCosts:
+def rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
     """Return the current hourly rate and the recent total costs of the rented machines."""
     live = [rental for rental in rentals.machines.values() if not rental.gone]
 
@@ -48,9 +48,9 @@ def spent(rentals: Rentals, now_ms: int) -> RentalCosts:
     return RentalCosts(sum(rental.cents for rental in live), within(DAY_MS), within(MONTH_MS))
 
 
-def join_ms(policy: Autoscaling) -> int:
+def join_timeout_ms(policy: Autoscaling) -> int:
     """Return the time that the node of a new machine is given to join the cluster."""
-    return max(JOIN_MS, policy.idle_ms)
+    return max(MIN_JOIN_TIMEOUT_MS, policy.idle_ms)
 
 
 class ProviderReport(Struct, frozen=True):
@@ -64,7 +64,9 @@ class ProviderReport(Struct, frozen=True):
     prices: Mapping[str, int]
 
 
-def updated(previous: Rentals, state: State, policy: Autoscaling, cluster_id: str, report: ProviderReport) -> Rentals:
+def update_rentals(
+    previous: Rentals, state: State, policy: Autoscaling, cluster_id: str, report: ProviderReport
+) -> Rentals:
     """Return the `rentals` setting, updated from the current state and the provider's report."""
     now_ms, inventory = state.now_ms, state.machines()
     hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > now_ms - MONTH_MS})
@@ -73,10 +75,10 @@ def updated(previous: Rentals, state: State, policy: Autoscaling, cluster_id: st
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:
-            new = _without_row(name, old, now_ms, cluster_id, report)
+            new = _rental_outside_inventory(name, old, now_ms, cluster_id, report)
         elif machine.rented is not None:
             old = old or Rental(machine.rented.type, machine.rented.cents, machine.rented.since_ms or now_ms)
-            new = _with_row(name, old, machine, machine.rented, state, policy, report)
+            new = _rental_in_inventory(name, old, machine, machine.rented, state, policy, report)
         else:
             new = None  # An operator has marked the machine as not rented.
         if old is not None and not old.gone and (new is None or new.gone or new.cents != old.cents):
@@ -89,11 +91,13 @@ def updated(previous: Rentals, state: State, policy: Autoscaling, cluster_id: st
     return Rentals(machines, dict(sorted(hours.items())), failures)
 
 
-def _without_row(name: str, old: Rental | None, now_ms: int, cluster_id: str, report: ProviderReport) -> Rental | None:
+def _rental_outside_inventory(
+    name: str, old: Rental | None, now_ms: int, cluster_id: str, report: ProviderReport
+) -> Rental | None:
     """Return the rental record of a machine that is not in the inventory, or None if no record is needed."""
     if old is None:
         # The machine's price is unknown. If its name lacks this cluster's ID, it may belong to another cluster.
-        return Rental("", _price("", report) if name.startswith(stem_of(cluster_id)) else 0, now_ms)
+        return Rental("", _price("", report) if name.startswith(machine_name_prefix(cluster_id)) else 0, now_ms)
     if old.gone:
         return old if old.billed_ms > now_ms - DAY_MS else None
     return None if name in report.gone else old
@@ -104,7 +108,7 @@ def _price(machine_type: str, report: ProviderReport) -> int:
     return report.prices.get(machine_type, 0) if machine_type else max(report.prices.values(), default=0)
 
 
-def _with_row(
+def _rental_in_inventory(
     name: str, old: Rental, machine: Machine, rented: Rented, state: State, policy: Autoscaling, report: ProviderReport
 ) -> Rental:
     """Return the updated rental record of a machine that is in the inventory, running or being terminated."""
@@ -113,7 +117,7 @@ def _with_row(
         join_status = "joined"
     elif join_status == "awaited" and not rented.ending:
         # The launch failed if the join timeout passed, or if the machine was created and vanished before joining.
-        timed_out = state.now_ms - rented.since_ms >= join_ms(policy)
+        timed_out = state.now_ms - rented.since_ms >= join_timeout_ms(policy)
         join_status = "failed" if timed_out or (gone and machine.provider_id) else join_status
     # The recorded price never falls, because a lower price may apply only to new machines.
     price = max(rented.cents, _price(rented.type, report)) * report.copies.get(name, 1)
@@ -121,18 +125,18 @@ def _with_row(
     return replace(old, cents=max(old.cents, price), node=join_status, ending_ms=ending_ms, gone=gone)
 
 
-def returned(rentals: Rentals, state: State, present: Collection[str]) -> dict[str, Machine]:
+def reappeared_machines(rentals: Rentals, state: State, present: Collection[str]) -> dict[str, Machine]:
     """Return inventory entries for the machines that were considered gone but have reappeared."""
     inventory = state.machines()
     reappeared = {}
     for name, rental in rentals.machines.items():
-        if rental.gone and name not in inventory and (name in present or is_heard(state, name)):
+        if rental.gone and name not in inventory and (name in present or is_node_alive(state, name)):
             ending = "the machine reappeared after it was terminated" if rental.ending_ms else ""
             reappeared[name] = Machine(rented=Rented(rental.type, rental.cents, state.now_ms, ending))
     return reappeared
 
 
-def awaited(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]:
+def machines_yet_to_join(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]:
     """Return the rented machines whose node has not joined yet but is still expected to."""
     records = rentals.machines
     return {
@@ -140,19 +144,19 @@ def awaited(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]
     }
 
 
-def is_heard(state: State, node: str) -> bool:
+def is_node_alive(state: State, node: str) -> bool:
     """Check whether a node is alive."""
     peer = state.peers.get(node)
     return peer is not None and peer.status is PeerStatus.ALIVE
 
 
-def trials_left(rentals: Rentals, machine_type: str, starting: Iterable[Rented]) -> int | None:
+def trial_launches_left(rentals: Rentals, machine_type: str, starting: Iterable[Rented]) -> int | None:
     """Return how many more machines of a type may be launched before the first joins; None means no limit."""
     failures = rentals.failures.get(machine_type)
     return (
         None
         if failures == 0
-        else max(TRIALS - (failures or 0) - sum(rented.type == machine_type for rented in starting), 0)
+        else max(MAX_TRIAL_MACHINES - (failures or 0) - sum(rented.type == machine_type for rented in starting), 0)
     )
 
 

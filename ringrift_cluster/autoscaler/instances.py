@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import policy as scaling_policy
-from ringrift_cluster.autoscaler.costs import is_heard
+from ringrift_cluster.autoscaler.costs import is_node_alive
 from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
 from statemachine.nodes.rentals import STEM
@@ -23,16 +23,16 @@ from statemachine.settings import Machine, Rentals, Rented
 from statemachine.state import State
 
 #: Timeout of the provider's `create` and `destroy` calls.
-CALL_MS = 1_800_000
+PROVIDER_CALL_TIMEOUT_MS = 1_800_000
 #: A machine is gone once it is absent from this many consecutive listings that span `late_ms`.
-LISTS = 3
+MIN_ABSENT_LISTINGS = 3
 #: Delay before a failed `destroy` call is retried.
-AGAIN_MS = 60_000
+DESTROY_RETRY_DELAY_MS = 60_000
 #: Time that the jobs on a machine are given to finish when the budget runs out.
-NOTICE_MS = 900_000
+DRAIN_DEADLINE_MS = 900_000
 
 
-class Present(Struct, frozen=True):
+class ProviderInstance(Struct, frozen=True):
     """A machine that exists at the provider."""
 
     name: str
@@ -51,7 +51,7 @@ class ProviderCall(Struct, frozen=True):
     none_made: bool = False
 
 
-class Missing(Struct, frozen=True):
+class AbsenceRecord(Struct, frozen=True):
     """The number of consecutive listings without a machine, and the request times of the first and the last."""
 
     lists: int
@@ -59,7 +59,7 @@ class Missing(Struct, frozen=True):
     last_ms: int
 
 
-class Write(Struct, frozen=True):
+class UpdateMachine(Struct, frozen=True):
     """The step that updates a machine's inventory entry."""
 
     machine: Machine
@@ -76,47 +76,51 @@ class DrainNode(Struct, frozen=True):
 class Destroy(Struct, frozen=True):
     """The step that terminates a machine, including all duplicates that the provider created under its name."""
 
-    machines: tuple[Present, ...]
+    machines: tuple[ProviderInstance, ...]
 
 
-class Gone(Struct, frozen=True):
+class RemoveMachine(Struct, frozen=True):
     """The step that removes a machine from the inventory."""
 
 
-Step = Write | DrainNode | Destroy | Gone
+Step = UpdateMachine | DrainNode | Destroy | RemoveMachine
 
 
-def found_by_name(listed: Iterable[Present], machines: Mapping[str, Machine]) -> dict[str, tuple[Present, ...]]:
+def group_by_name(
+    listed: Iterable[ProviderInstance], machines: Mapping[str, Machine]
+) -> dict[str, tuple[ProviderInstance, ...]]:
     """Group the listed machines by inventory name. Renamed machines are matched by their provider ID."""
     names_by_id = {machine.provider_id: name for name, machine in machines.items() if machine.provider_id}
-    by_name: dict[str, dict[str, Present]] = {}
+    by_name: dict[str, dict[str, ProviderInstance]] = {}
     for instance in listed:
         name = instance.name if instance.name in machines else names_by_id.get(instance.id, instance.name)
         by_name.setdefault(name, {}).setdefault(instance.id, instance)
     return {name: tuple(instances.values()) for name, instances in by_name.items() if name}
 
 
-def missing_since(previous: Mapping[str, Missing], names: Iterable[str], asked_ms: int) -> dict[str, Missing]:
+def record_absences(
+    previous: Mapping[str, AbsenceRecord], names: Iterable[str], asked_ms: int
+) -> dict[str, AbsenceRecord]:
     """Return the absence records of the named machines, counting one more listing that was requested at `asked_ms`."""
     absences = {}
     for name in names:
-        old = previous.get(name) or Missing(0, asked_ms, asked_ms)
-        absences[name] = Missing(old.lists + 1, old.first_ms, asked_ms)
+        old = previous.get(name) or AbsenceRecord(0, asked_ms, asked_ms)
+        absences[name] = AbsenceRecord(old.lists + 1, old.first_ms, asked_ms)
     return absences
 
 
-def may_be_in_the_making(machine: Machine | None, call: ProviderCall | None, now_ms: int) -> bool:
+def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms: int) -> bool:
     """Check whether a `create` call by this leader or its predecessor may still be running for a machine."""
     if call is not None:
         return call.verb == "create" and call.ended_ms is None
     rented = machine.rented if machine is not None and not machine.provider_id else None
-    return rented is not None and now_ms < rented.since_ms + CALL_MS
+    return rented is not None and now_ms < rented.since_ms + PROVIDER_CALL_TIMEOUT_MS
 
 
-def is_gone(missing: Missing, call: ProviderCall | None, late_ms: int) -> bool:
+def is_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
     """Check whether a machine that is missing from the provider's listings can be considered gone."""
     return (call is not None and call.none_made) or (
-        missing.lists >= LISTS and missing.last_ms - missing.first_ms >= late_ms
+        missing.lists >= MIN_ABSENT_LISTINGS and missing.last_ms - missing.first_ms >= late_ms
     )
 
 
@@ -124,7 +128,7 @@ def next_step(
     state: State,
     name: str,
     machine: Machine,
-    instances: Sequence[Present],
+    instances: Sequence[ProviderInstance],
     call: ProviderCall | None,
     *,
     gone: bool,
@@ -141,24 +145,28 @@ def next_step(
     if call is not None and call.ended_ms is None:
         return None
     if gone and (not ending or (call is not None and call.verb == "destroy")):
-        return Gone()
+        return RemoveMachine()
     if ending:
-        paid = bool(machine.rented and machine.rented.cents) or bool(costs.price_of(state, name))
+        paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
         if reason := obstacle(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
             return _drain(state, name, reason, hurry=hurry)
-        if call is None or call.verb != "destroy" or _is_due(state, name, call, instances, late_ms):
-            return Destroy(tuple(instances) or (Present(name, machine.provider_id, machine.address),))
+        if call is None or call.verb != "destroy" or _is_destroy_retry_due(state, name, call, instances, late_ms):
+            return Destroy(tuple(instances) or (ProviderInstance(name, machine.provider_id, machine.address),))
         return None
     if instances and machine.provider_id not in {instance.id or name for instance in instances}:
-        return Write(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
+        return UpdateMachine(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
     return None
 
 
-def _is_due(state: State, name: str, call: ProviderCall, instances: Sequence[Present], late_ms: int) -> bool:
+def _is_destroy_retry_due(
+    state: State, name: str, call: ProviderCall, instances: Sequence[ProviderInstance], late_ms: int
+) -> bool:
     """Check whether to call `destroy` again. After a successful call, allow `late_ms` for the listing to catch up."""
     elapsed_ms = state.now_ms - (call.ended_ms or 0)
     return (
-        elapsed_ms >= AGAIN_MS if call.failure else elapsed_ms >= late_ms and (bool(instances) or is_heard(state, name))
+        elapsed_ms >= DESTROY_RETRY_DELAY_MS
+        if call.failure
+        else elapsed_ms >= late_ms and (bool(instances) or is_node_alive(state, name))
     )
 
 
@@ -168,7 +176,7 @@ def obstacle(state: State, node: str, *, over_budget: bool = False, gone: bool =
         return f"the node is a voter; run `ringrift-node voters remove {node}` first"
     if gone or _is_written_off(state, node):
         return ""
-    alive = is_heard(state, node)
+    alive = is_node_alive(state, node)
     if alive and (jobs := state.index.live_jobs_of(node)):
         return f"the node is running {len(jobs)} job{'s' * (len(jobs) != 1)}"
     if artifacts := scaling_policy.protected_files(state, node, over_budget=over_budget):
@@ -193,15 +201,15 @@ def _drain(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | 
     if peer is None:
         return None
     needs_deadline = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
-    return DrainNode(reason, NOTICE_MS if hurry else 0) if needs_deadline or not peer.draining else None
+    return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0) if needs_deadline or not peer.draining else None
 
 
-def oddities(
+def listing_warnings(
     state: State,
     rented: Mapping[str, Rented],
-    present: Mapping[str, tuple[Present, ...]],
+    present: Mapping[str, tuple[ProviderInstance, ...]],
     unknown: Iterable[str],
-    hidden: Mapping[str, Missing],
+    hidden: Mapping[str, AbsenceRecord],
     late_ms: int,
     rentals: Rentals,
 ) -> Iterator[str]:

@@ -17,9 +17,15 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import RentalCosts, awaited, is_heard, spent, trials_left
+from ringrift_cluster.autoscaler.costs import (
+    RentalCosts,
+    is_node_alive,
+    machines_yet_to_join,
+    rental_costs,
+    trial_launches_left,
+)
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rentals import left_alone
+from statemachine.nodes.rentals import suspended_machine_types
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
@@ -29,10 +35,10 @@ from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
 
 #: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
-LOOKED = 200
+MAX_EXAMINED_ITEMS = 200
 #: A machine is launched only if the daily and monthly budgets cover all machines for this many hours. Machines are
 #: terminated while those budgets cover less than one hour.
-HOURS_PAID = 2
+MIN_BUDGET_HOURS = 2
 
 
 class Offer(Struct, frozen=True):
@@ -81,23 +87,27 @@ class ScalingDecision(Struct, frozen=True):
 def decide(state: State, policy: Autoscaling, offers: Sequence[Offer], memory: ScalingMemory) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
-    nodes = [peer for peer in state.peers.values() if _takes_work(peer)]
-    expected = awaited(memory.rentals, state, rented)
+    nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
+    expected = machines_yet_to_join(memory.rentals, state, rented)
     starting = [rental for name, rental in rented.items() if name in expected and not rental.ending]
-    demands = waiting(state)
+    demands = pending_demands(state)
     items = sum(demand.items for demand in demands)
-    to_terminate = {name: reason for name, reason in _in_vain(state, policy, rented, memory) if not rented[name].ending}
+    to_terminate = {
+        name: reason
+        for name, reason in _failed_or_unaffordable(state, policy, rented, memory)
+        if not rented[name].ending
+    }
     if state.cluster.paused:
         return ScalingDecision((), to_terminate, len(nodes), len(starting), items, "the cluster is paused")
-    to_launch, reason = _rent(state, policy, offers, demands, nodes, rented, starting, memory.rentals)
+    to_launch, reason = _choose_launches(state, policy, offers, demands, nodes, rented, starting, memory.rentals)
     if not to_launch and not to_terminate:
-        to_terminate = _end(state, policy, rented, expected, nodes, memory)
+        to_terminate = _choose_idle_machine(state, policy, rented, expected, nodes, memory)
     return ScalingDecision(
         to_launch, to_terminate, len(nodes), len(starting), items, next(iter(to_terminate.values()), reason)
     )
 
 
-def _takes_work(peer: Peer) -> bool:
+def _counts_as_capacity(peer: Peer) -> bool:
     """Check whether a node counts as capacity.
 
     A node that is only briefly unreachable still counts; otherwise a network fault would launch machines.
@@ -107,13 +117,13 @@ def _takes_work(peer: Peer) -> bool:
     return available and bool(facts.cpu_slots or facts.gpus)
 
 
-def waiting(state: State) -> list[WaitingDemand]:
+def pending_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by work type and resource needs, largest group first."""
-    live, unserved = state.index.live, cache(partial(availability.unserved, state))
+    live, unserved = state.index.live, cache(partial(availability.is_unavailable, state))
     counts: Counter[tuple[str, Needs]] = Counter()
     for work_type, _, group in state.index.groups():
         last_key = None
-        for _, _, name in islice(group.queue, LOOKED):
+        for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
             if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, live):
                 continue
@@ -125,11 +135,11 @@ def waiting(state: State) -> list[WaitingDemand]:
                 break
         else:
             if last_key is not None:
-                counts[last_key] += max(len(group.queue) - LOOKED, 0)
+                counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
     return [WaitingDemand(work_type, needs, count) for (work_type, needs), count in counts.most_common()]
 
 
-def _rent(
+def _choose_launches(
     state: State,
     policy: Autoscaling,
     offers: Sequence[Offer],
@@ -146,9 +156,9 @@ def _rent(
     healthy_nodes = (replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes)
     expected_nodes = [
         *healthy_nodes,
-        *(_node(facts_by_type[rental.type]) for rental in starting if rental.type in facts_by_type),
+        *(_idle_node(facts_by_type[rental.type]) for rental in starting if rental.type in facts_by_type),
     ]
-    unrunnable = [demand for demand in demands if not any(_runs(state, node, demand) for node in expected_nodes)]
+    unrunnable = [demand for demand in demands if not any(_can_run(state, node, demand) for node in expected_nodes)]
     load_summary = (
         f"pending items: {items}, nodes: {node_count}, scale-up threshold: {policy.pending_per_node} items per node"
     )
@@ -170,17 +180,19 @@ def _rent(
             return (), f"{load_summary}; no machine type is available"
         available = ", ".join(offer.type for offer in offers)
         return (), f"{load_summary}; no machine type listed in `types` is available, only {available}"
-    trials_by_type = {offer.type: trials_left(rentals, offer.type, starting) for offer in allowed}
+    trials_by_type = {offer.type: trial_launches_left(rentals, offer.type, starting) for offer in allowed}
     costs = Costs(state, policy, rented, rentals)
     chosen: list[Offer] = []
     reasons = [load_summary if shortfall > 0 else f"no node can run {unrunnable[0].work_type}"]
-    if suspended_types := left_alone(rentals):
+    if suspended_types := suspended_machine_types(rentals):
         reasons.append(f"launches of {', '.join(suspended_types)} are suspended because the last machines never joined")
     # Items that no existing node can run come first, regardless of the other pending work.
     queue = [*unrunnable, *(demand for demand in demands if demand not in unrunnable and shortfall > 0)]
     for demand in queue:
         fits = [
-            offer for offer in allowed if offer.type not in suspended_types and _runs(state, _node(offer.facts), demand)
+            offer
+            for offer in allowed
+            if offer.type not in suspended_types and _can_run(state, _idle_node(offer.facts), demand)
         ]
         if not fits:
             reasons.append(
@@ -215,13 +227,13 @@ class Costs:
     def __init__(self, state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> None:
         default_records = {name: Rental(rental.type, rental.cents, state.now_ms) for name, rental in rented.items()}
         machines = default_records | dict(rentals.machines)
-        totals = spent(replace(rentals, machines=machines), state.now_ms)
+        totals = rental_costs(replace(rentals, machines=machines), state.now_ms)
         self.hour = totals.hour
         #: Hourly price of each machine, in cents.
         self.of = {name: rental.cents for name, rental in machines.items()}
         self._budget_cents = policy.budget_cents
         #: (period, budget, amount spent) for each daily or monthly budget that is set.
-        self._longer = [
+        self._period_budgets = [
             (span, budget, cents)
             for span, budget, cents in (
                 ("24 hours", policy.day_budget_cents, totals.day),
@@ -234,27 +246,27 @@ class Costs:
         """Describe the budget that prevents another machine at this hourly price, or return an empty string."""
         if self.hour + extra_cents > self._budget_cents:
             return f"{self.hour} of {self._budget_cents} cents per hour are already committed"
-        return self.unpaid(HOURS_PAID * (self.hour + extra_cents))
+        return self.exceeded_budget(MIN_BUDGET_HOURS * (self.hour + extra_cents))
 
-    def unpaid(self, cents: int) -> str:
+    def exceeded_budget(self, cents: int) -> str:
         """Describe the daily or monthly budget that has less than `cents` left, or return an empty string."""
-        exceeded = ((span, budget, used) for span, budget, used in self._longer if used + cents > budget)
+        exceeded = ((span, budget, used) for span, budget, used in self._period_budgets if used + cents > budget)
         return next((f"{used} of {budget} cents were spent in the last {span}" for span, budget, used in exceeded), "")
 
 
 def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
     costs = Costs(state, policy, rented, rentals)
-    return bool(costs.unpaid(costs.hour))
+    return bool(costs.exceeded_budget(costs.hour))
 
 
 def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one within an hour."""
     costs = Costs(state, policy, rented, rentals)
-    return costs.hour > policy.budget_cents or bool(costs.unpaid(costs.hour))
+    return costs.hour > policy.budget_cents or bool(costs.exceeded_budget(costs.hour))
 
 
-def _in_vain(
+def _failed_or_unaffordable(
     state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
 ) -> Iterator[tuple[str, str]]:
     """Yield (machine, reason) for machines whose node did not join in time or that the budgets no longer cover."""
@@ -265,23 +277,23 @@ def _in_vain(
     costs = Costs(state, policy, rented, memory.rentals)
     remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]
     for name in sorted(remaining, key=lambda name: (len(state.index.live_jobs_of(name)), -costs.of[name], name)):
-        budget_message = costs.unpaid(sum(costs.of[entry] for entry in remaining))
+        budget_message = costs.exceeded_budget(sum(costs.of[entry] for entry in remaining))
         if budget_message and not _must_stay(state, name, over_budget=True):
             remaining.remove(name)
             yield name, f"{budget_message}, and the remaining budget does not cover all machines for another hour"
 
 
-def _node(facts: PeerFacts) -> Peer:
+def _idle_node(facts: PeerFacts) -> Peer:
     """Return a hypothetical idle node with the given resources."""
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
-def _runs(state: State, node: Peer, demand: WaitingDemand) -> bool:
+def _can_run(state: State, node: Peer, demand: WaitingDemand) -> bool:
     """Check whether a node could run an item of this demand if the node were idle."""
     return placement_obstacle(node, demand.work_type, demand.needs, (), state.limits) is None
 
 
-def _end(
+def _choose_idle_machine(
     state: State,
     policy: Autoscaling,
     rented: Mapping[str, Rented],
@@ -320,7 +332,7 @@ def _must_stay(state: State, name: str, *, over_budget: bool) -> bool:
     """Check whether a machine is a voter, or is unreachable and has the last copy of a file."""
     if any(voter.node == name for voter in state.voters.voters):
         return True
-    return not is_heard(state, name) and bool(protected_files(state, name, over_budget=over_budget))
+    return not is_node_alive(state, name) and bool(protected_files(state, name, over_budget=over_budget))
 
 
 def idle_since(
@@ -330,7 +342,7 @@ def idle_since(
 
     A new leader has no previous values and derives them from the finish times of past jobs.
     """
-    names = rented.keys() - awaited(rentals, state, rented)
+    names = rented.keys() - machines_yet_to_join(rentals, state, rented)
     last_active_ms = {
         name: max(rented[name].since_ms, state.peers[name].joined_at_ms if name in state.peers else 0) for name in names
     }
@@ -354,7 +366,7 @@ def protected_files(state: State, node: str, *, over_budget: bool) -> list[Artif
     rental = state.rentals.machines.get(node)
     # If the termination was just requested, its time is not recorded until after this pass.
     termination_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
-    copying = is_heard(state, node)
+    copying = is_node_alive(state, node)
     return [
         artifact
         for artifact in artifacts
@@ -362,7 +374,7 @@ def protected_files(state: State, node: str, *, over_budget: bool) -> list[Artif
     ]
 
 
-def facts_of(
+def build_peer_facts(
     cpu_slots: int, ram_gb: float, gpus: int = 0, gpu_memory_gb: float = 0.0, labels: Sequence[str] = ()
 ) -> PeerFacts:
     """Return the resources that a node would report on a machine with this hardware."""

@@ -22,12 +22,12 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
-from ringrift_cluster.autoscaler.instances import CALL_MS, Present
-from ringrift_cluster.autoscaler.policy import Offer, facts_of
+from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
+from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
 
-ANSWER_S = 60.0
+QUERY_TIMEOUT_S = 60.0
 #: Launching a cloud machine can take several minutes.
-CREATE_S = CALL_MS / 1000
+CREATE_TIMEOUT_S = PROVIDER_CALL_TIMEOUT_MS / 1000
 
 
 class ProviderFailed(Exception):  # noqa: N818 - named after the outcome
@@ -59,12 +59,12 @@ class ListedMachine(Struct, frozen=True):
     #: Set only by `create`: the reason why the type is unavailable and no machine was created.
     sold_out: str = ""
 
-    def present(self) -> Present:
+    def present(self) -> ProviderInstance:
         name, number = ("" if value is None else str(value) for value in (self.name, self.id))
-        return Present(name, number, self.address or "")
+        return ProviderInstance(name, number, self.address or "")
 
 
-class Wanted(Struct, frozen=True):
+class LaunchRequest(Struct, frozen=True):
     """The input of `create`: the machine to launch, and the settings that its node needs to join the cluster."""
 
     name: str
@@ -84,7 +84,7 @@ class Provider:
         self._command = [part.replace("{python}", sys.executable) for part in command]
 
     async def types(self) -> list[Offer]:
-        machine_types = await self._ask("types", None, list[MachineType], ANSWER_S)
+        machine_types = await self._ask("types", None, list[MachineType], QUERY_TIMEOUT_S)
         # If a type is listed more than once, assume its highest price.
         by_name = {
             machine_type.type: machine_type
@@ -94,7 +94,7 @@ class Provider:
             Offer(
                 machine_type.type,
                 math.ceil(round(machine_type.price_per_hour * 100, 6)),
-                facts_of(
+                build_peer_facts(
                     machine_type.cpu_slots,
                     machine_type.ram_gb,
                     machine_type.gpus,
@@ -105,18 +105,18 @@ class Provider:
             for machine_type in by_name.values()
         ]
 
-    async def list(self) -> list[Present]:
-        return [machine.present() for machine in await self._ask("list", None, list[ListedMachine], ANSWER_S)]
+    async def list(self) -> list[ProviderInstance]:
+        return [machine.present() for machine in await self._ask("list", None, list[ListedMachine], QUERY_TIMEOUT_S)]
 
-    async def create(self, request: Wanted) -> Present:
+    async def create(self, request: LaunchRequest) -> ProviderInstance:
         """Launch a machine. Raises SoldOut if the provider confirms that it created nothing."""
-        machine: ListedMachine = await self._ask("create", request, ListedMachine, CREATE_S)
+        machine: ListedMachine = await self._ask("create", request, ListedMachine, CREATE_TIMEOUT_S)
         if machine.sold_out:
             raise SoldOut(machine.sold_out)
         return machine.present()
 
-    async def destroy(self, machine: Present) -> None:
-        await self._ask("destroy", machine, None, CREATE_S)
+    async def destroy(self, machine: ProviderInstance) -> None:
+        await self._ask("destroy", machine, None, CREATE_TIMEOUT_S)
 
     async def _ask(self, verb: str, request: object, output_type: Any, timeout_s: float) -> Any:
         """Run a subcommand and decode its output as `output_type`, or ignore it if that is None.
@@ -144,12 +144,12 @@ class Provider:
         if output_type is None:
             return None
         try:
-            return decode_answer(out, output_type)
+            return decode_output(out, output_type)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ProviderFailed(f"`{verb}` printed invalid output: {error}") from error
 
 
-def decode_answer(out: bytes, output_type: Any) -> Any:
+def decode_output(out: bytes, output_type: Any) -> Any:
     """Decode the JSON in a command's output, skipping any log lines before it. Raises MsgspecError."""
     lines = out.splitlines(keepends=True)
     for index, line in enumerate(lines):

@@ -10,21 +10,21 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler import costs as rentals
 from ringrift_cluster.autoscaler import instances
 from ringrift_cluster.autoscaler import policy as scaling_policy
-from ringrift_cluster.autoscaler.instances import Gone, Missing, Present, ProviderCall, Step
+from ringrift_cluster.autoscaler.instances import AbsenceRecord, ProviderCall, ProviderInstance, RemoveMachine, Step
 from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory
 from statemachine.nodes.rentals import unknown
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
 
 
-class Known(Struct, frozen=True):
+class LeaderMemory(Struct, frozen=True):
     """The leader's in-memory autoscaling state. A new leader starts with an empty one, which only delays actions."""
 
     rentals: Rentals = Rentals()
     #: Absence records of the machines that the provider does not list. `missing` has the machines that may be gone, and
     #: `hidden` has those whose nodes are still up.
-    missing: Mapping[str, Missing] = {}
-    hidden: Mapping[str, Missing] = {}
+    missing: Mapping[str, AbsenceRecord] = {}
+    hidden: Mapping[str, AbsenceRecord] = {}
     #: Time since which each machine has been idle.
     idle_since_ms: Mapping[str, int] = {}
 
@@ -37,7 +37,7 @@ class ProviderView(Struct, frozen=True):
     offers: Sequence[Offer]
     prices: Mapping[str, int]
     #: The provider's machine list (None if there was no response), and the time at which it was requested.
-    listed: Sequence[Present] | None
+    listed: Sequence[ProviderInstance] | None
     asked_ms: int
     #: This leader's most recent provider call for each machine.
     calls: Mapping[str, ProviderCall]
@@ -49,7 +49,7 @@ class ScalingPlan(Struct, frozen=True):
     """The actions of one round. They are recorded in the cluster state before the provider is called."""
 
     decision: ScalingDecision
-    known: Known
+    known: LeaderMemory
     rented: Mapping[str, Machine]
     #: Inventory entries to restore for machines that were considered gone but have reappeared.
     returned: Mapping[str, Machine]
@@ -58,22 +58,22 @@ class ScalingPlan(Struct, frozen=True):
     oddities: tuple[str, ...]
 
 
-def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) -> ScalingPlan:
+def plan(state: State, policy: Autoscaling, known: LeaderMemory, view: ProviderView) -> ScalingPlan:
     machines = state.machines()
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
     rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
-    present = instances.found_by_name(view.listed or (), rented)
+    present = instances.group_by_name(view.listed or (), rented)
     missing, hidden, gone = known.missing, known.hidden, set[str]()
     if view.listed is not None:
         unlisted = {*rented, *unknown(known.rentals, machines)} - present.keys()
-        alive = {name for name in unlisted if rentals.is_heard(state, name)}
+        alive = {name for name in unlisted if rentals.is_node_alive(state, name)}
         lost = {
             name
             for name in unlisted - alive
-            if not instances.may_be_in_the_making(rented.get(name), view.calls.get(name), view.asked_ms)
+            if not instances.may_be_launching(rented.get(name), view.calls.get(name), view.asked_ms)
         }
-        missing = instances.missing_since(missing, lost, view.asked_ms)
-        hidden = instances.missing_since(hidden, alive, view.asked_ms)
+        missing = instances.record_absences(missing, lost, view.asked_ms)
+        hidden = instances.record_absences(hidden, alive, view.asked_ms)
         gone = {name for name in lost if instances.is_gone(missing[name], view.calls.get(name), policy.late_ms)}
     hurry = scaling_policy.is_short_of_money(state, policy, rental_terms, known.rentals)
     over_budget = scaling_policy.is_over_budget(state, policy, rental_terms, known.rentals)
@@ -93,9 +93,9 @@ def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) ->
         )
         if step is not None:
             steps[name] = step
-    removed = {name for name in gone if name not in rented or isinstance(steps.get(name), Gone)}
+    removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveMachine)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
-    new_rentals = rentals.updated(
+    new_rentals = rentals.update_rentals(
         known.rentals, state, policy, view.cluster_id, rentals.ProviderReport(copies, removed, view.prices)
     )
     idle_since_ms = scaling_policy.idle_since(state, known.idle_since_ms, rental_terms, new_rentals)
@@ -103,13 +103,13 @@ def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) ->
         state, policy, view.offers, ScalingMemory(idle_since_ms, view.ended_at_ms, new_rentals)
     )
     return ScalingPlan(
-        decision=replace(decision, spent=rentals.spent(new_rentals, state.now_ms)),
-        known=Known(new_rentals, missing, hidden, idle_since_ms),
+        decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
+        known=LeaderMemory(new_rentals, missing, hidden, idle_since_ms),
         rented=rented,
-        returned=rentals.returned(new_rentals, state, present),
+        returned=rentals.reappeared_machines(new_rentals, state, present),
         steps=steps,
         oddities=tuple(
-            instances.oddities(
+            instances.listing_warnings(
                 state, rental_terms, present, unknown(new_rentals, machines), hidden, policy.late_ms, new_rentals
             )
         )

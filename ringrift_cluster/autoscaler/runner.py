@@ -19,20 +19,28 @@ from secrets import token_hex
 
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import join_ms
-from ringrift_cluster.autoscaler.instances import Destroy, DrainNode, Gone, Present, ProviderCall, Step, Write
+from ringrift_cluster.autoscaler.costs import join_timeout_ms
+from ringrift_cluster.autoscaler.instances import (
+    Destroy,
+    DrainNode,
+    ProviderCall,
+    ProviderInstance,
+    RemoveMachine,
+    Step,
+    UpdateMachine,
+)
 from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision
-from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed, SoldOut, Wanted
-from ringrift_cluster.autoscaler.reconcile import Known, ProviderView, ScalingPlan, plan
+from ringrift_cluster.autoscaler.provider import LaunchRequest, Provider, ProviderFailed, SoldOut
+from ringrift_cluster.autoscaler.reconcile import LeaderMemory, ProviderView, ScalingPlan, plan
 from ringrift_cluster.fleet.inventory import PREFIX
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.errors import Code, Rejected
-from statemachine.nodes.rentals import stem_of
+from statemachine.nodes.rentals import machine_name_prefix
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
@@ -41,16 +49,16 @@ from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.scaling")
 
-LOOK_S = 15.0
+POLL_INTERVAL_S = 15.0
 #: Interval between checks for leadership and, on the leader, for changes to the `autoscaling` setting.
-IDLE_S = 1.0
+CHECK_INTERVAL_S = 1.0
 #: Time for which the provider's list of machine types is cached.
-TYPES_S = 600.0
+TYPES_CACHE_S = 600.0
 #: Delay before a machine type that failed to launch is tried again.
-SOLD_OUT_S = 600.0
+SOLD_OUT_RETRY_S = 600.0
 #: Feature level from which `rentals` is replicated. Below it, each new leader starts with empty rental records.
 RENTALS_LEVEL = 3
-OFF = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
+DISABLED_MESSAGE = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
 
 
 @dataclass(frozen=True)
@@ -81,15 +89,15 @@ class Autoscaler:
         place: ClusterAccess,
         *,
         provider: Callable[[tuple[str, ...]], Provider] = Provider,
-        look_s: float = LOOK_S,
+        look_s: float = POLL_INTERVAL_S,
         monotonic_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
         fresh_name: Callable[[], str] = partial(token_hex, 4),
     ) -> None:
         self._replica = replica
         self._place = place
-        self._provider_of = provider
-        self._look_s = look_s
+        self._create_provider = provider
+        self._poll_interval_s = look_s
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._fresh_name = fresh_name
@@ -105,13 +113,13 @@ class Autoscaler:
     def _forget(self) -> None:
         """Reset the in-memory state to that of a new leader."""
         self.decision = None
-        self._known = Known()
+        self._known = LeaderMemory()
         #: The version of the `rentals` setting that the last plan replaces; None if the plan does not change it.
-        self._rentals_at: int | None = None
+        self._rentals_version: int | None = None
         #: Time of the most recent termination, or the time at which this node became the leader.
         self._ended_at_ms = -1
         self._offers: list[Offer] = []
-        self._offers_of: tuple[str, ...] = ()
+        self._offers_command: tuple[str, ...] = ()
         self._offers_at_s = 0.0
         #: Machine types that failed to launch, with the time until which each is skipped and the error.
         self._sold_out: dict[str, tuple[float, str]] = {}
@@ -129,23 +137,23 @@ class Autoscaler:
         while True:
             status = self._replica.status()
             if status.role != "leader" or not status.ready:
-                report.rests()
+                report.mark_idle()
                 self._forget()
-                await asyncio.sleep(IDLE_S)
+                await asyncio.sleep(CHECK_INTERVAL_S)
             else:
                 try:
                     await self.poll(report)
-                    report.went_well(self._wall_s())
+                    report.record_success(self._wall_s())
                 except (ReplicaError, ProviderFailed) as error:
-                    report.went_badly(error)
+                    report.record_failure(error)
                     log.warning("event=scaling_failed error=%s", error)
                 await self._pause()
 
     async def _pause(self) -> None:
         """Wait until the next poll is due or the `autoscaling` setting changes."""
-        until = self._monotonic_s() + self._look_s
+        until = self._monotonic_s() + self._poll_interval_s
         while self._monotonic_s() < until:
-            await asyncio.sleep(min(IDLE_S, self._look_s))
+            await asyncio.sleep(min(CHECK_INTERVAL_S, self._poll_interval_s))
             with contextlib.suppress(ReplicaError):  # The next poll reports the error.
                 if (await self._replica.read(lambda state: state.autoscaling)).value != self._setting:
                     return
@@ -153,11 +161,11 @@ class Autoscaler:
     async def poll(self, report: TaskReport) -> None:
         """Compute one scaling plan, describe it in `report` and execute it. Raises ReplicaError or ProviderFailed."""
         setting = self._setting = (await self._replica.read(lambda state: state.autoscaling)).value
-        provider = self._provider_of(setting.provider) if setting.provider else None
+        provider = self._create_provider(setting.provider) if setting.provider else None
         failure: ProviderFailed | None = None
-        listed: list[Present] | None = None
+        listed: list[ProviderInstance] | None = None
         if provider is not None:
-            failure = await self._learn_offers(provider, setting.provider)
+            failure = await self._refresh_offers(provider, setting.provider)
         asked_ms = self._replica.status().clock_ms
         policy = self._place.policy(setting)
         if provider is not None and policy.enabled:
@@ -171,13 +179,15 @@ class Autoscaler:
         if self._replica.status().role != "leader":
             return  # Leadership changed while waiting for the provider.
         if policy.enabled and provider is not None and not policy.dry_run:
-            await self._carry_out(provider, policy, scaling_plan, may_rent=failure is None)
+            await self._execute_plan(provider, policy, scaling_plan, may_rent=failure is None)
         elif policy.enabled and (scaling_plan.decision.rent or scaling_plan.decision.end):
             log.info("event=scaling_not_done detail=%s", report.does)
         if failure is not None:
             raise failure
 
-    def _plan(self, state: State, policy: Autoscaling, listed: list[Present] | None, asked_ms: int) -> ScalingPlan:
+    def _plan(
+        self, state: State, policy: Autoscaling, listed: list[ProviderInstance] | None, asked_ms: int
+    ) -> ScalingPlan:
         if self._ended_at_ms < 0:
             self._ended_at_ms = state.now_ms
         now, memory = self._monotonic_s(), self._known
@@ -193,25 +203,25 @@ class Autoscaler:
             ended_at_ms=self._ended_at_ms,
         )
         scaling_plan = plan(state, policy, memory, view)
-        self._rentals_at = None
+        self._rentals_version = None
         if state.cluster.feature_level >= RENTALS_LEVEL and scaling_plan.known.rentals != state.rentals:
             setting = state.settings.get("rentals")
-            self._rentals_at = setting.version if setting is not None else 0
+            self._rentals_version = setting.version if setting is not None else 0
         self._known = scaling_plan.known
         self._calls = {
             name: call for name, call in self._calls.items() if name in scaling_plan.rented or call.ended_ms is None
         }
         return scaling_plan
 
-    async def _learn_offers(self, provider: Provider, command: tuple[str, ...]) -> ProviderFailed | None:
+    async def _refresh_offers(self, provider: Provider, command: tuple[str, ...]) -> ProviderFailed | None:
         """Refresh the cached machine types if they are stale. Return the error if the provider call fails."""
         now = self._monotonic_s()
-        if command == self._offers_of and now - self._offers_at_s <= TYPES_S:
+        if command == self._offers_command and now - self._offers_at_s <= TYPES_CACHE_S:
             return None
-        if command != self._offers_of:
-            self._offers, self._offers_of = [], ()
+        if command != self._offers_command:
+            self._offers, self._offers_command = [], ()
         try:
-            self._offers, self._offers_of, self._offers_at_s = await provider.types(), command, now
+            self._offers, self._offers_command, self._offers_at_s = await provider.types(), command, now
         except ProviderFailed as error:
             return error
         return None
@@ -220,7 +230,7 @@ class Autoscaler:
         self, policy: Autoscaling, scaling_plan: ScalingPlan, failure: ProviderFailed | None
     ) -> Iterator[str]:
         """Yield the parts of the status message: the decision and its reason, then any warnings and errors."""
-        yield _sentence(policy, scaling_plan.decision)
+        yield _describe_decision(policy, scaling_plan.decision)
         if scaling_plan.rented and not policy.enabled:
             yield f"rented machines keep running until autoscaling is enabled (machines: {len(scaling_plan.rented)})"
         now = self._monotonic_s()
@@ -233,7 +243,7 @@ class Autoscaler:
         if failure is not None:
             yield f"no machines are launched because the provider failed: {failure}"
 
-    async def _carry_out(
+    async def _execute_plan(
         self, provider: Provider, policy: Autoscaling, scaling_plan: ScalingPlan, *, may_rent: bool
     ) -> None:
         """Execute a plan. A change that loses to a concurrent update is planned again in the next poll."""
@@ -257,7 +267,7 @@ class Autoscaler:
     async def _rent(self, provider: Provider, policy: Autoscaling, offer: Offer) -> None:
         """Add a new machine to the inventory, then ask the provider to create it."""
         status = self._replica.status()
-        name = f"{stem_of(status.cluster_id)}{self._fresh_name()}"
+        name = f"{machine_name_prefix(status.cluster_id)}{self._fresh_name()}"
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms))
         if await self._put(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)
@@ -266,7 +276,7 @@ class Autoscaler:
     async def _take(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
         """Execute the next step for a machine."""
         match step:
-            case Write(changed):
+            case UpdateMachine(changed):
                 await self._put(name, changed, machine)
             case DrainNode(reason, deadline_ms):
                 log.info("event=machine_waits machine=%s reason=%s", name, reason)
@@ -274,8 +284,8 @@ class Autoscaler:
                 await self._propose(DrainPeer(peer=name, drain=True, reason=drain_reason, deadline_ms=deadline_ms))
             case Destroy(machines):
                 self._call(name, "destroy", lambda: self._destroy(provider, machines))
-            case Gone():
-                await self._let_go(name, machine)
+            case RemoveMachine():
+                await self._remove_machine(name, machine)
 
     def _call(self, name: str, verb: str, call: Callable[[], Awaitable[None]]) -> None:
         """Run a provider call in the background, because it may take minutes."""
@@ -297,20 +307,20 @@ class Autoscaler:
 
     async def _create(self, provider: Provider, policy: Autoscaling, name: str, machine: Machine) -> None:
         access, machine_type = self._place, _rented(machine).type
-        token = await self._join_token(name, join_ms(policy)) if access.guarded else ""
+        token = await self._join_token(name, join_timeout_ms(policy)) if access.guarded else ""
         try:
-            instance = await provider.create(Wanted(name, machine_type, access.cluster(), token, access.tls_ca))
+            instance = await provider.create(LaunchRequest(name, machine_type, access.cluster(), token, access.tls_ca))
         except ProviderFailed as error:
-            self._sold_out[machine_type] = self._monotonic_s() + SOLD_OUT_S, str(error)
+            self._sold_out[machine_type] = self._monotonic_s() + SOLD_OUT_RETRY_S, str(error)
             raise
         log.info("event=machine_rented machine=%s type=%s id=%s", name, machine_type, instance.id)
         await self._put(name, replace(machine, provider_id=instance.id or name, address=instance.address), machine)
 
-    async def _destroy(self, provider: Provider, machines: tuple[Present, ...]) -> None:
+    async def _destroy(self, provider: Provider, machines: tuple[ProviderInstance, ...]) -> None:
         for machine in machines:
             await provider.destroy(machine)
 
-    async def _let_go(self, name: str, machine: Machine) -> None:
+    async def _remove_machine(self, name: str, machine: Machine) -> None:
         """Remove a machine from the inventory because it was terminated, reclaimed or never created."""
         ending = _rented(machine).ending
         has_node = (await self._replica.read(lambda state: name in state.peers)).value
@@ -321,11 +331,11 @@ class Autoscaler:
         await self._put(name, None, machine)
 
     async def _join_token(self, name: str, expires_in_ms: int) -> str:
-        secret = fresh_secret()
+        secret = generate_secret()
         token = CreateToken(
             name=f"{name}-{self._fresh_name()}",
             scope=Scope.JOIN,
-            sha256=hash_of(secret),
+            sha256=hash_secret(secret),
             expires_in_ms=expires_in_ms,
             uses=1,
         )
@@ -339,8 +349,8 @@ class Autoscaler:
 
         Raises ReplicaError if the update is rejected, for example because of a concurrent change.
         """
-        if self._rentals_at is not None and not await self._set(
-            "rentals", settings_codec.encode(rentals), self._rentals_at
+        if self._rentals_version is not None and not await self._set(
+            "rentals", settings_codec.encode(rentals), self._rentals_version
         ):
             raise ReplicaError(
                 "this autoscaling round was skipped because the update of the `rentals` setting was rejected; "
@@ -377,7 +387,7 @@ def _rented(machine: Machine) -> Rented:
     return machine.rented
 
 
-def _sentence(policy: Autoscaling, decision: ScalingDecision) -> str:
+def _describe_decision(policy: Autoscaling, decision: ScalingDecision) -> str:
     """Describe a scaling decision and its reason in one line."""
     launch_counts = Counter((offer.type, offer.cents) for offer in decision.rent)
     actions = [
@@ -386,7 +396,7 @@ def _sentence(policy: Autoscaling, decision: ScalingDecision) -> str:
     ]
     actions += [f"terminate {name}" for name in decision.end]
     if not policy.enabled:
-        return f"{OFF}; {decision.because}"
+        return f"{DISABLED_MESSAGE}; {decision.because}"
     if not policy.provider:
         return f"no provider is configured, so no action is taken; {decision.because}"
     summary = " and ".join(actions) or "nothing to do"

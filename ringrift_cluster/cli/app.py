@@ -238,7 +238,9 @@ def run() -> None:
     if completion_request.startswith("complete_"):
         from ringrift_cluster.cli.core import completion
 
-        raise SystemExit(not completion.answer_former(application(), completion_request.removeprefix("complete_")))
+        raise SystemExit(
+            not completion.complete_for_legacy_script(application(), completion_request.removeprefix("complete_"))
+        )
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             # Print characters that the terminal cannot encode as escape sequences.

@@ -30,7 +30,7 @@ T = TypeVar("T")
 QUIET_S = 90.0
 
 
-def _trust(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | None:
+def _tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | None:
     """Return a TLS context that trusts the cluster CA if `ca` is given, and the public CAs otherwise.
 
     Returns None if there is no `ca` and no address uses HTTPS. Raises TlsError.
@@ -50,7 +50,7 @@ def _trust(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | 
     return create_ssl_context()
 
 
-def _start(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
+def _start_flow(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
     """Call a flow function. For an unknown keyword argument, raise a TypeError that suggests valid parameters."""
     try:
         return flow(client, *args, **kwargs)
@@ -68,7 +68,7 @@ def _start(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **k
 
 def _stream_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
     def call(self: Client | AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-        return self.stream(_start(flow, self, *args, **kwargs))
+        return self.stream(_start_flow(flow, self, *args, **kwargs))
 
     return update_wrapper(call, flow)
 
@@ -98,7 +98,7 @@ class Client(Operations, Blocking):
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
-        tls_context = _trust(addresses, ca)
+        tls_context = _tls_context(addresses, ca)
         self._http: Sockets | Transported = Sockets(tls_context)
         if transport is not None:
             from ringrift_cluster.client.through_httpx import Transported
@@ -119,7 +119,7 @@ class Client(Operations, Blocking):
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
         def call(self: Client, /, *args: Any, **kwargs: Any) -> Any:
-            return self.run(_start(flow, self, *args, **kwargs))
+            return self.run(_start_flow(flow, self, *args, **kwargs))
 
         return update_wrapper(call, flow)
 
@@ -202,7 +202,7 @@ class AsyncClient(Operations, Asynchronous):
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
         from ringrift_cluster.client.through_httpx import AsyncRequests
 
-        self._http = AsyncRequests(transport, _trust(addresses, ca))
+        self._http = AsyncRequests(transport, _tls_context(addresses, ca))
 
     async def close(self) -> None:
         await self._http.close()
@@ -218,7 +218,7 @@ class AsyncClient(Operations, Asynchronous):
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
         async def call(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-            return await self.run(_start(flow, self, *args, **kwargs))
+            return await self.run(_start_flow(flow, self, *args, **kwargs))
 
         return update_wrapper(call, flow)
 

@@ -82,13 +82,13 @@ Flow = Generator[Step, Any, T]
 StreamFlow = Generator[Send | Open | Next | Wait | Emit[T], Any, None]
 
 #: HTTP status codes after which a request is retried.
-_RETRIED = frozenset({429, 502, 503, 504})
+_RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
 _MAX_PAUSE_S = 2.0
 _BACKOFF = Backoff(0.05, _MAX_PAUSE_S)
 #: How long a read waits for the node to apply this session's earlier writes.
 _CATCH_UP_S = 5.0
 #: How long an unreachable leader is avoided.
-_AVOID_S = 10.0
+_AVOID_LEADER_S = 10.0
 
 
 class Session:
@@ -126,7 +126,7 @@ class Session:
         self._timeout_s = timeout_s
         self._retry_s = retry_s
         self._contact_s = min(contact_s, retry_s)
-        self._answered = False
+        self._has_contact = False
         self._clock = clock
         self._rng = rng or random.Random()
         self.new_id = new_id
@@ -150,13 +150,13 @@ class Session:
         when few records match.
         """
         result: Any = yield from self._get(path, kind, query, params)
-        while isinstance(query, Cursor) and result.next and (remaining := query.limit - _rows_in(result)) > 0:
+        while isinstance(query, Cursor) and result.next and (remaining := query.limit - _row_count(result)) > 0:
             next_query = replace(query, after=result.next, limit=remaining)
-            result = _joined(result, (yield from self._get(path, kind, next_query, params)))
+            result = _merge_pages(result, (yield from self._get(path, kind, next_query, params)))
         return cast(T, result)
 
     def _get(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
-        query_params = _query(query, params)
+        query_params = _query_params(query, params)
         wait_s = float(getattr(query, "wait", 0.0))
         if isinstance(query, View) and self.written > query.index:
             wait_s = max(wait_s, _CATCH_UP_S)
@@ -210,15 +210,15 @@ class Session:
                 method, node_url + path, params or {}, body, self._headers(headers), self._timeout_s + timeout_s
             )
             response = yield Open(send) if opens else send
-            problem = self._problem_of(node_url, response)
+            problem = self._record_response(node_url, response)
             if problem is None:
                 return response  # type: ignore[no-any-return]  # The reply to Send is an Answer.
-            is_transient = isinstance(response, Failed) or response.status in _RETRIED
+            is_transient = isinstance(response, Failed) or response.status in _RETRYABLE_STATUSES
             if (isinstance(response, Failed) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
             should_retry = is_transient and (retry or (opens and isinstance(response, Failed) and not response.sent))
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after(response))
-            if not should_retry or self._clock() + wait_s > start_time + self._patience_s():
+            if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
                 raise Unreachable(problem) if isinstance(response, Failed) else error_of(problem)
@@ -232,15 +232,15 @@ class Session:
         method, headers = ("GET", None) if body is None else ("POST", {"content-type": "application/json"})
         yield from self.ask(method, path, params=params, body=body, headers=headers, retry=body is None, opens=True)
 
-    def _patience_s(self) -> float:
-        return self._retry_s if self._answered else self._contact_s
+    def _retry_budget_s(self) -> float:
+        return self._retry_s if self._has_contact else self._contact_s
 
     # Node selection
 
     def _target(self, at_leader: bool) -> str:
         return self.leader_url if at_leader and self.leader_url else self._addresses[0]
 
-    def _leader_at(self, address: str | None) -> str | None:
+    def _leader_url_for(self, address: str | None) -> str | None:
         """Return the URL for a reported leader address, or None if it is invalid or would downgrade from TLS."""
         try:
             url = base_url(address) if address else None
@@ -261,25 +261,25 @@ class Session:
             response = yield Send(
                 "GET", f"{self._addresses[0]}/election/leader", headers=self._headers(None), timeout_s=3.0
             )
-            self._answered |= isinstance(response, Answer)
+            self._has_contact |= isinstance(response, Answer)
             if isinstance(response, Answer) and response.status == 200:
                 leader = _decode(response, Leader)
-                self.leader_url = self._addresses[0] if leader.is_leader else self._leader_at(leader.address)
+                self.leader_url = self._addresses[0] if leader.is_leader else self._leader_url_for(leader.address)
                 self._is_direct = self.leader_url in self._addresses
                 self.trouble = "" if leader.address else f"{self._addresses[0]} reports that there is no leader"
                 return
             self._rotate()
 
-    def _problem_of(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
+    def _record_response(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
         """Update the session's status from a response and return its problem document, or None on success."""
         problem = self._check(node_url, response)
         self.trouble = problem.detail if problem else ""
-        if isinstance(response, Answer) and response.status not in _RETRIED:
+        if isinstance(response, Answer) and response.status not in _RETRYABLE_STATUSES:
             self.waits_since = None
         return problem
 
     def _check(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
-        self._answered |= isinstance(response, Answer) or response.sent
+        self._has_contact |= isinstance(response, Answer) or response.sent
         if isinstance(response, Answer) and response.status < 300:
             return None
         if isinstance(response, Failed):
@@ -287,10 +287,10 @@ class Session:
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
         problem = problem_of(response.status, response.body)
-        if response.status in _RETRIED:
-            leader_address = _hint(response.body)
+        if response.status in _RETRYABLE_STATUSES:
+            leader_address = _leader_hint(response.body)
             if leader_address and self._clock() >= self._avoid_leader_until:
-                self.leader_url, self._is_direct = self._leader_at(leader_address), True
+                self.leader_url, self._is_direct = self._leader_url_for(leader_address), True
             else:
                 # This node reported no leader, or an unreachable one. Another node may have newer information.
                 self._avoid(node_url)
@@ -300,7 +300,7 @@ class Session:
         """Use another node for the next request."""
         if base == self.leader_url:
             self.leader_url = None
-            self._avoid_leader_until = self._clock() + _AVOID_S
+            self._avoid_leader_until = self._clock() + _AVOID_LEADER_S
         if base == self._addresses[0]:
             self._rotate()
 
@@ -330,27 +330,27 @@ def base_url(address: str) -> str:
     return url
 
 
-def _rows_in(page: Any) -> int:
+def _row_count(page: Any) -> int:
     """Count the records in a page. If the page has several lists, only the last one is paginated."""
     return len([value for value in astuple(page) if isinstance(value, list)][-1])
 
 
-def _joined(first: Any, second: Any) -> Any:
+def _merge_pages(first: Any, second: Any) -> Any:
     """Merge two consecutive pages into one."""
     field_pairs = zip(astuple(first), astuple(second), strict=True)
     return type(first)(*(a + b if isinstance(a, list) else a | b if isinstance(a, dict) else b for a, b in field_pairs))
 
 
-def _query(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
+def _query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
     """Return the query parameters that differ from their defaults, formatted as strings."""
     values = dict(params)
     if query is not None:
         fields = msgspec.structs.fields(query)
         values |= {f.encode_name: getattr(query, f.name) for f in fields if getattr(query, f.name) != f.default}
-    return {name: _text(value) for name, value in values.items() if value not in (None, "", False)}
+    return {name: _format_param(value) for name, value in values.items() if value not in (None, "", False)}
 
 
-def _text(value: object) -> str:
+def _format_param(value: object) -> str:
     return "true" if value is True else str(value)
 
 
@@ -361,7 +361,7 @@ def _retry_after(response: Answer | Failed) -> float:
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
 
 
-def _hint(body: bytes) -> str | None:
+def _leader_hint(body: bytes) -> str | None:
     leader = read_problem(body).leader
     return leader.address if leader else None
 

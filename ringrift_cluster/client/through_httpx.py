@@ -9,14 +9,14 @@ import httpx
 
 from ringrift_cluster.client.session import Send
 from ringrift_cluster.client.sockets import CONNECT_S, BrokenSocket
-from ringrift_cluster.protocol.http_errors import NOT_SENT, text_of
+from ringrift_cluster.protocol.http_errors import NOT_SENT, safe_error_text
 
 
-def _no_answer(error: httpx.HTTPError) -> BrokenSocket:
-    return BrokenSocket(text_of(error), sent=not isinstance(error, NOT_SENT))
+def _to_broken_socket(error: httpx.HTTPError) -> BrokenSocket:
+    return BrokenSocket(safe_error_text(error), sent=not isinstance(error, NOT_SENT))
 
 
-def _request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) -> httpx.Request:
+def _build_request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) -> httpx.Request:
     timeout = httpx.Timeout(send.timeout_s, connect=min(CONNECT_S, send.timeout_s), read=read_s)
     # A token may contain non-ASCII characters, which httpx rejects by default.
     headers = httpx.Headers(dict(send.headers), encoding="utf-8")
@@ -40,7 +40,7 @@ class Response:
         try:
             yield from self._response.iter_bytes()
         except httpx.HTTPError as error:
-            raise _no_answer(error) from error
+            raise _to_broken_socket(error) from error
 
     def close(self) -> None:
         self._response.close()
@@ -55,9 +55,9 @@ class Transported:
     def open(self, send: Send, read_s: float) -> Response:
         """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
-            return Response(self._http.send(_request(self._http, send, read_s), stream=True))
+            return Response(self._http.send(_build_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:
-            raise _no_answer(error) from error
+            raise _to_broken_socket(error) from error
 
     def close(self) -> None:
         self._http.close()
@@ -79,7 +79,7 @@ class AsyncResponse:
             async for chunk in self._response.aiter_bytes():
                 yield chunk
         except httpx.HTTPError as error:
-            raise _no_answer(error) from error
+            raise _to_broken_socket(error) from error
 
     async def close(self) -> None:
         await self._response.aclose()
@@ -96,9 +96,9 @@ class AsyncRequests:
     async def open(self, send: Send, read_s: float) -> AsyncResponse:
         """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
-            return AsyncResponse(await self._http.send(_request(self._http, send, read_s), stream=True))
+            return AsyncResponse(await self._http.send(_build_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:
-            raise _no_answer(error) from error
+            raise _to_broken_socket(error) from error
 
     async def close(self) -> None:
         await self._http.aclose()

@@ -3,7 +3,7 @@
 | Legacy interface | Defined in | Handling |
 |---|---|---|
 | renamed URL paths | `paths.ALIASES` | the current route serves both paths |
-| removed URL paths | `paths.GONE` | HTTP 410 with a message that identifies the replacement |
+| removed URL paths | `paths.REMOVED_PATHS` | HTTP 410 with a message that identifies the replacement |
 | job reports that specify a work item instead of a job | `reports` | converted to a report for the item's job |
 | names of fields, parameters, counts and events | `names` | mapped to the current names |
 | names of CLI commands | `cli_names` | mapped to the current names |
@@ -19,8 +19,8 @@ Other compatibility code is outside this package, because lower layers need it o
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
-| the root token in a CLI environment variable | `from_shell` in `ringrift_cluster/config/derived_config.py` |
-| shell completion scripts | `answer_former` in `ringrift_cluster/cli/core/completion.py` |
+| the root token in a CLI environment variable | `resolve_shell_fallbacks` in `config/derived_config.py` |
+| shell completion scripts | `complete_for_legacy_script` in `ringrift_cluster/cli/core/completion.py` |
 | the hosts file | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

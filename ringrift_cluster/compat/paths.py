@@ -15,7 +15,7 @@ ALIASES = {
 
 #: Maps a message that describes a replacement to the space-separated paths that it applies to. `{action}` matches one
 #: path segment, and `{name:any}` matches the rest of the path.
-_SUCCESSORS = {
+_REPLACEMENTS = {
     "the voters exchange Raft messages on a separate port; see GET /raft/state": (
         "/raft/append /raft/vote /raft/lock/{name:any}"
     ),
@@ -123,22 +123,22 @@ _SUCCESSORS = {
     "deploy a release to all nodes with ringrift-node fleet update --restart": "/api/cluster/git/update /git/update",
 }
 #: Maps each removed path to its message. Literal paths precede patterns so that they match first.
-GONE = {
+REMOVED_PATHS = {
     path: text
     for is_pattern in (False, True)
-    for text, paths in _SUCCESSORS.items()
+    for text, paths in _REPLACEMENTS.items()
     for path in paths.split()
     if ("{" in path) is is_pattern
 }
 
-_PATTERNS = (path.replace("{name:any}", "(?s:.*)").replace("{action}", "[^/]+") for path in GONE)
-_GONE = re.compile("|".join(f"({pattern})" for pattern in _PATTERNS))
+_PATTERNS = (path.replace("{name:any}", "(?s:.*)").replace("{action}", "[^/]+") for path in REMOVED_PATHS)
+_REMOVED_PATH_PATTERN = re.compile("|".join(f"({pattern})" for pattern in _PATTERNS))
 
 
-def successor(path: str) -> str | None:
+def describe_replacement(path: str) -> str | None:
     """Return a message that describes the replacement for a removed path, or None for any other path."""
-    path_match = _GONE.fullmatch(path)
+    path_match = _REMOVED_PATH_PATTERN.fullmatch(path)
     if path_match is None or path_match.lastindex is None:
         return None
-    removed_path, message = list(GONE.items())[path_match.lastindex - 1]
+    removed_path, message = list(REMOVED_PATHS.items())[path_match.lastindex - 1]
     return f"{removed_path.split('{')[0]}: {message}"

@@ -16,7 +16,7 @@ from statemachine.types import MAX_COUNT
 
 
 @dataclass(frozen=True, slots=True)
-class OldReport:
+class LegacyReport:
     """Annotation for a request body that legacy clients send with `work_id` and an optional `node_id`.
 
     Usage: `Body[Annotated[Start, OldReport()]]`.
@@ -33,12 +33,12 @@ class OldReport:
         return {"job": job.job, "fence": job.fence, **self.rest(other_fields)}
 
 
-def names_item(data: Any) -> TypeGuard[dict[str, Any]]:
+def is_legacy_report(data: Any) -> TypeGuard[dict[str, Any]]:
     """Return whether a request body is a legacy report, which has `work_id` but no `job`."""
     return isinstance(data, dict) and isinstance(data.get("work_id"), str) and "job" not in data
 
 
-def last_attempt(state: State, work_id: str) -> Job:
+def find_latest_job(state: State, work_id: str) -> Job:
     """Return the current or most recent job of a work item. Raises Refused."""
     item = state.work.get(work_id)
     if item is None:
@@ -49,12 +49,12 @@ def last_attempt(state: State, work_id: str) -> Job:
     return job
 
 
-def attempt_of(state: State, work_id: str, node_id: str) -> Job:
+def find_reported_job(state: State, work_id: str, node_id: str) -> Job:
     """Return the job that a legacy report refers to, using `node_id`, if given, to choose among the item's jobs.
 
     Raises Refused if the job is unknown or ambiguous, or was not claimed by an external worker.
     """
-    last_job = last_attempt(state, work_id)
+    last_job = find_latest_job(state, work_id)
     grants = state.work[work_id].grants
     jobs = [job for n in range(1, grants + 1) if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
     if node_id:
@@ -83,7 +83,7 @@ def attempt_of(state: State, work_id: str, node_id: str) -> Job:
     return job
 
 
-def _completion(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_completion(report: dict[str, Any]) -> dict[str, Any]:
     """Convert the legacy `result` field of a completion report into `counts` and `metrics`."""
     result = report.pop("result", None)
     if isinstance(result, dict):
@@ -95,11 +95,11 @@ def _completion(report: dict[str, Any]) -> dict[str, Any]:
     return report
 
 
-def _failure(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_failure(report: dict[str, Any]) -> dict[str, Any]:
     return {"error_class": "user", **report, "error": report.get("error") or "the worker gave no reason"}
 
 
-def _order(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_stop_or_release(report: dict[str, Any]) -> dict[str, Any]:
     return {"reason": "", **report}
 
 
@@ -115,8 +115,8 @@ def counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], dict[str
     return counts, metrics
 
 
-START = OldReport(attempt_of)
-COMPLETION = OldReport(attempt_of, _completion)
-FAILURE = OldReport(attempt_of, _failure)
+START = LegacyReport(find_reported_job)
+COMPLETION = LegacyReport(find_reported_job, _convert_completion)
+FAILURE = LegacyReport(find_reported_job, _convert_failure)
 #: A request to release or stop a work item applies to the item's most recent job.
-ORDER = OldReport(lambda state, work_id, _: last_attempt(state, work_id), _order)
+STOP_OR_RELEASE = LegacyReport(lambda state, work_id, _: find_latest_job(state, work_id), _convert_stop_or_release)

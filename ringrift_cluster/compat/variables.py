@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 
 #: Maps a node setting to the legacy variables that also set it, in addition to `RINGRIFT_<SETTING>`.
-OTHER_VARIABLES: dict[str, tuple[str, ...]] = {
+VARIABLE_ALIASES: dict[str, tuple[str, ...]] = {
     "cluster": ("RINGRIFT_P2P_VOTERS", "RINGRIFT_P2P_SEEDS"),
     "port": ("RINGRIFT_P2P_PORT",),
     "raft_port": ("RINGRIFT_RAFT_BIND_PORT",),
@@ -16,13 +16,13 @@ OTHER_VARIABLES: dict[str, tuple[str, ...]] = {
     "auth_token_file": ("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE",),
 }
 
-_SET = "this is now a cluster setting; use ringrift-node settings set "
-_RAFT = "the cluster always uses Raft for consensus"
+_CLUSTER_SETTING_HINT = "this is now a cluster setting; use ringrift-node settings set "
+_ALWAYS_RAFT_HINT = "the cluster always uses Raft for consensus"
 #: Maps a regular expression for variables that have no effect to the reason or the replacement.
 IGNORED: dict[str, str] = {
-    r"RINGRIFT_CONSENSUS_MODE": _RAFT,
+    r"RINGRIFT_CONSENSUS_MODE": _ALWAYS_RAFT_HINT,
     r"RINGRIFT_MEMBERSHIP_MODE": "cluster membership is stored in the Raft log",
-    r"RINGRIFT_RAFT_ENABLED": _RAFT,
+    r"RINGRIFT_RAFT_ENABLED": _ALWAYS_RAFT_HINT,
     r"RINGRIFT_RAFT_(USE_MANUAL_TICK|COMPACTION_MIN_ENTRIES|AUTO_UNLOCK_TIME)": (
         "the Raft log is compacted automatically"
     ),
@@ -33,16 +33,17 @@ IGNORED: dict[str, str] = {
     r"RINGRIFT_COORDINATOR_URL": "nodes discover the leader automatically; list the voters with --cluster",
     r"RINGRIFT_P2P_AUTO_UPDATE": "nodes do not update their own code",
     r"RINGRIFT_P2P_GIT_.+": "nodes do not update their own code",
-    r"RINGRIFT_(P2P_HEARTBEAT_INTERVAL|P2P_PEER_TIMEOUT|WORK_CLAIM_TIMEOUT|JOB_\w+_TIMEOUT)": _SET + "timing",
+    r"RINGRIFT_(P2P_HEARTBEAT_INTERVAL|P2P_PEER_TIMEOUT|WORK_CLAIM_TIMEOUT|JOB_\w+_TIMEOUT)": _CLUSTER_SETTING_HINT
+    + "timing",
     r"RINGRIFT_MAX_JOB_REASSIGNMENT_ATTEMPTS": "set `max_attempts` for each stage in the cluster setting config/KEY",
-    r"RINGRIFT_(WORK_QUEUE_\w+|QUEUE_MAX_\w+|MAX_CONCURRENT_EVALUATIONS)": _SET + "limits",
+    r"RINGRIFT_(WORK_QUEUE_\w+|QUEUE_MAX_\w+|MAX_CONCURRENT_EVALUATIONS)": _CLUSTER_SETTING_HINT + "limits",
     r"RINGRIFT_(MAX_ACTIVE_PROCESSES|\w+_MAX_SELFPLAY)": "limit this node's load with --max-processes and --cpu-slots",
     r"RINGRIFT_P2P_(MIN_MEMORY_GB|LOAD_AVG_MAX_MULT)": "jobs reserve the memory and CPU slots that they need",
     r"RINGRIFT_P2P_SPAWN_RATE_LIMIT": "limit the rate of job starts with --starts-per-s",
     r"RINGRIFT_ELECTION_TIMEOUT": "use --network to specify the type of network between the voters",
     r"RINGRIFT_(STALENESS|ELO_VELOCITY|CURRICULUM|QUALITY)_WEIGHT": "set `weight` in the cluster setting config/KEY",
     r"RINGRIFT_EXTRACTED_LOOPS": "disable a controller with ringrift-node settings set controller/NAME",
-    r"RINGRIFT_(SCALE_UP_\w+|SCALE_DOWN_\w+|TERMINATION_\w+|MIN_IDLE_\w+)": _SET + "autoscaling",
+    r"RINGRIFT_(SCALE_UP_\w+|SCALE_DOWN_\w+|TERMINATION_\w+|MIN_IDLE_\w+)": _CLUSTER_SETTING_HINT + "autoscaling",
     r"RINGRIFT_FORCE_RELAY_MODE": "a node connects out to the voters and receives requests through that connection",
     r"RINGRIFT_ADMIN_TOKEN": (
         "pass the root token with --auth-token-file; create other tokens with ringrift-node token create"

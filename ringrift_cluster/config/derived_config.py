@@ -1,6 +1,7 @@
 """Resolves a node's settings into its effective configuration.
 
-    flags  >  environment (RINGRIFT_...)  >  TOML file (--config, RINGRIFT_CONFIG)  >  `from_shell`  >  defaults
+    flags  >  environment (RINGRIFT_...)  >  TOML file (--config, RINGRIFT_CONFIG)  >  `resolve_shell_fallbacks`  >
+    defaults
               `Settings` (as given)  --resolve-->  `NodeConfig` (role, addresses, TLS, exposure)
 
 The node configuration applies to a single machine. Settings that all nodes must agree on are replicated cluster
@@ -25,7 +26,7 @@ from executors.agent.artifacts.object_store import Bucket, parse
 from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
-    JOIN_TOKEN,
+    JOIN_TOKEN_SETTING,
     LOOPBACK,
     Member,
     SettingsError,
@@ -92,12 +93,12 @@ def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeCon
     data_dir = settings.data_dir
     joined = has_own_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
-    shell = from_shell(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
+    shell = resolve_shell_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
     if shell.taken:
         settings = load({**flags, **shell.taken}, config)
     auth_token = read_secret(settings.auth_token_file, "auth_token_file")
     cluster_secret = read_secret(settings.cluster_secret_file, "cluster_secret_file", clean_secret)
-    join_token = read_secret(settings.join_token_file, JOIN_TOKEN)
+    join_token = read_secret(settings.join_token_file, JOIN_TOKEN_SETTING)
     with_secrets = settings.model_copy(
         update={
             "auth_token": settings.auth_token or auth_token,
@@ -139,7 +140,7 @@ class FromShell:
     said: tuple[str, ...] = ()
 
 
-def from_shell(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> FromShell:
+def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> FromShell:
     """Decide which of the CLI's environment variables the node uses as fallbacks. This is a pure function.
 
     Service units from earlier releases pass the root token in these variables. `joined` is true if the node has
@@ -188,7 +189,7 @@ def resolve(
 
     `stored_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source provides an ID.
     `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token. `shell` is the
-    result of `from_shell`. `loose` lists secret files that other users can read.
+    result of `resolve_shell_fallbacks`. `loose` lists secret files that other users can read.
     """
     if not settings.cluster:
         raise SettingsError(
@@ -196,17 +197,17 @@ def resolve(
             f" For a single machine, use --cluster 127.0.0.1:{settings.port or DEFAULT_PORT}."
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
-        raise _taken(settings, stored_id, settings.node_id)
+        raise _data_dir_conflict(settings, stored_id, settings.node_id)
     members = parse_cluster(settings.cluster)
     requested_id = settings.node_id or stored_id
-    configured_host, configured_port = _advertised(settings)
+    configured_host, configured_port = _advertised_address(settings)
     own_entry = _find_self(settings, members, requested_id, configured_host, configured_port, hostname)
     if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER:
-        own_entry = _at_an_interface(settings, members, interfaces)
+        own_entry = _find_self_by_interface(settings, members, interfaces)
     role = _decide_role(settings, own_entry, requested_id, members)
     port = settings.port or (own_entry.port if own_entry else DEFAULT_PORT)
     if own_entry is not None:
-        _check_listing(settings, own_entry, requested_id, configured_host, configured_port, port)
+        _check_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
     else:
         if configured_host is None and is_wildcard(settings.bind):
@@ -263,7 +264,7 @@ def resolve(
 # Finding this node's entry in the voter list, and its advertised address
 
 
-def _advertised(settings: Settings) -> tuple[str | None, int | None]:
+def _advertised_address(settings: Settings) -> tuple[str | None, int | None]:
     """Return the configured advertised host and port. Each is None if it is not set."""
     if settings.advertise is None:
         return None, settings.advertise_port
@@ -325,7 +326,9 @@ def _find_self(
     return by_id or by_address
 
 
-def _at_an_interface(settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]) -> Member | None:
+def _find_self_by_interface(
+    settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]
+) -> Member | None:
     """Return the voter that is listed with this node's port and one of this machine's network addresses, if any.
 
     A node that binds to a specific non-loopback address is not matched against the machine's other addresses.
@@ -354,7 +357,7 @@ def _decide_role(
     return Role.VOTER if own_entry is not None else Role.FOLLOWER
 
 
-def _taken(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
+def _data_dir_conflict(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
     """Build the error for a data directory that belongs to another node, such as one from an earlier trial run."""
     return SettingsError(
         f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is configured as"
@@ -363,7 +366,7 @@ def _taken(settings: Settings, stored_id: str, requested_id: str) -> SettingsErr
     )
 
 
-def _check_listing(
+def _check_voter_entry(
     settings: Settings,
     own_entry: Member,
     requested_id: str | None,
@@ -373,7 +376,7 @@ def _check_listing(
 ) -> None:
     if requested_id is not None and own_entry.id != requested_id:
         if settings.node_id is None:
-            raise _taken(settings, requested_id, own_entry.id)
+            raise _data_dir_conflict(settings, requested_id, own_entry.id)
         raise SettingsError(
             f"This node's ID is {requested_id}, but --cluster lists its address under the ID {own_entry.id}; use"
             f" {requested_id}={own_entry.address} in the list on every node."
@@ -397,7 +400,7 @@ def _check_listing(
             f" {settings.raft_port}; use {own_entry.id}={own_entry.address}/{settings.raft_port} in the list on"
             " every node."
         )
-    if configured_host is None and not (is_wildcard(settings.bind) or _covers(settings.bind, own_entry.host)):
+    if configured_host is None and not (is_wildcard(settings.bind) or _bind_accepts(settings.bind, own_entry.host)):
         raise SettingsError(
             f"Voter {own_entry.id} is listed at {own_entry.address}, but --bind {settings.bind} accepts only local"
             " connections; use --bind 0.0.0.0 or the address of the network interface, or use --role follower to run a"
@@ -405,7 +408,7 @@ def _check_listing(
         )
 
 
-def _covers(bind: str, host: str) -> bool:
+def _bind_accepts(bind: str, host: str) -> bool:
     """Return whether a listener bound to `bind` can accept connections addressed to `host`."""
     return not is_loopback(bind) or is_loopback(host) or normalized_host(bind) == normalized_host(host)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pydantic import SecretStr
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.text import files as text_files
 from ringrift_cluster.security.secret_text import clean_token
 from statemachine.state import State
@@ -126,7 +126,7 @@ def is_wildcard(host: str) -> bool:
     return host in ("0.0.0.0", "::", "*")  # noqa: S104 - compared, not bound
 
 
-def urls_in_log(state: State | None) -> dict[str, str]:
+def voter_urls_from_state(state: State | None) -> dict[str, str]:
     """Return the voters' URLs from the cluster state, keyed by node ID.
 
     The voter list records the URL with which each voter was added. If a voter's agent later reports a different
@@ -143,11 +143,11 @@ def urls_in_log(state: State | None) -> dict[str, str]:
 
 NODE_ID_FILE = "node-id"
 #: Minimum length of a token or secret, in characters. Generated secrets are much longer.
-SHORTEST_SECRET = 16
+MIN_SECRET_LENGTH = 16
 #: File in the data directory that stores the token a follower received for its join token (see `credentials`).
 OWN_TOKEN_FILE = "node-token"  # noqa: S105 - a file name
 #: Name of the setting that specifies the join token file.
-JOIN_TOKEN = "join_token_file"  # noqa: S105 - a setting's name
+JOIN_TOKEN_SETTING = "join_token_file"  # noqa: S105 - a setting's name
 
 
 def stored_id(data_dir: Path) -> str | None:
@@ -158,7 +158,7 @@ def stored_id(data_dir: Path) -> str | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise SettingsError(f"Cannot read the node ID file {path}: {trouble_with(path, error)}.") from error
+        raise SettingsError(f"Cannot read the node ID file {path}: {diagnose_error(path, error)}.") from error
     except text_files.BadText as error:
         raise SettingsError(f"Cannot read the node ID file {path}: {error}.") from error
     if not NODE_ID.match(node_id):
@@ -183,17 +183,17 @@ def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean
     try:
         text = read(text_files.read(path))
     except OSError as error:
-        raise SettingsError(f"{name} {path} cannot be read ({trouble_with(path, error)}).") from error
+        raise SettingsError(f"{name} {path} cannot be read ({diagnose_error(path, error)}).") from error
     except ValueError as error:
         raise SettingsError(f"{name} {path} cannot be used: {error}.") from error
-    if len(text) < SHORTEST_SECRET:
-        if name == JOIN_TOKEN:
+    if len(text) < MIN_SECRET_LENGTH:
+        if name == JOIN_TOKEN_SETTING:
             raise SettingsError(
                 f"{name} {path} is too short to be a join token (length: {len(text)}). Join tokens must be issued by"
                 " the cluster; create one with `ringrift-node token create NAME --scope join`."
             )
         raise SettingsError(
-            f"{name} {path} is too short to be secure (length: {len(text)}, minimum: {SHORTEST_SECRET} characters);"
+            f"{name} {path} is too short to be secure (length: {len(text)}, minimum: {MIN_SECRET_LENGTH} characters);"
             f" generate a secret with `openssl rand -hex 24 > {path}`."
         )
     return SecretStr(text)

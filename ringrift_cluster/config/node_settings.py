@@ -35,10 +35,10 @@ from pydantic_settings import (
 from executors.agent.artifacts import object_store
 from executors.machine.gpu import grant as gpu_grant
 from executors.machine.owner_hours import OwnerHours
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.text import files as text_files
 from executors.text import numbers
-from ringrift_cluster.compat.variables import OTHER_VARIABLES
+from ringrift_cluster.compat.variables import VARIABLE_ALIASES
 from ringrift_cluster.config.members import NODE_ID, SettingsError
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.schema.artifacts import STORE
@@ -87,7 +87,7 @@ def absolute_path(path: Path) -> Path:
         raise ValueError(f"the current directory cannot be read ({error.strerror}); use an absolute path") from error
 
 
-def size_text(size: Any) -> Any:
+def normalize_size(size: Any) -> Any:
     """Normalize the number in a size string, because ByteSize would parse "1,5GB" as 1 byte. Raises ValueError."""
     if not isinstance(size, str):
         return size
@@ -101,11 +101,11 @@ def size_text(size: Any) -> Any:
 
 AbsolutePath = Annotated[Path, AfterValidator(absolute_path)]
 #: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
-Bytes = Annotated[ByteSize, BeforeValidator(size_text), AfterValidator(int)]
+Bytes = Annotated[ByteSize, BeforeValidator(normalize_size), AfterValidator(int)]
 
 
-def _names(setting: str) -> AliasChoices:
-    return AliasChoices(setting, f"RINGRIFT_{setting.upper()}", *OTHER_VARIABLES.get(setting, ()))
+def _setting_aliases(setting: str) -> AliasChoices:
+    return AliasChoices(setting, f"RINGRIFT_{setting.upper()}", *VARIABLE_ALIASES.get(setting, ()))
 
 
 class Settings(BaseSettings):
@@ -120,7 +120,7 @@ class Settings(BaseSettings):
         populate_by_name=True,
         env_ignore_empty=True,
         frozen=True,
-        alias_generator=AliasGenerator(validation_alias=_names),
+        alias_generator=AliasGenerator(validation_alias=_setting_aliases),
     )
 
     cluster: Annotated[tuple[str, ...], NoDecode] = Field(
@@ -430,9 +430,9 @@ class Settings(BaseSettings):
         flags = dict(init_settings())
         file = dict(flags.pop(_FILE, {}))
         if isinstance(env_settings, EnvSettingsSource):
-            variables = _of_nodes(env_settings.env_vars)
+            variables = _node_variables(env_settings.env_vars)
             for secret in SECRETS:
-                _leave_strongest(secret, flags, variables, file)
+                _drop_overridden_secret(secret, flags, variables, file)
             env_settings.env_vars = variables
         return (
             InitSettingsSource(settings_cls, init_kwargs=flags),
@@ -441,7 +441,7 @@ class Settings(BaseSettings):
         )
 
 
-def _of_nodes(variables: Mapping[str, str | None]) -> dict[str, str | None]:
+def _node_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
     """Return the environment variables that configure a node. Variable names are in lower case.
 
     Variables without the RINGRIFT_ prefix, such as PORT and ROLE, belong to other programs. Those in `SHELL_VARIABLES`
@@ -453,12 +453,12 @@ def _of_nodes(variables: Mapping[str, str | None]) -> dict[str, str | None]:
     }
 
 
-def _leave_strongest(
+def _drop_overridden_secret(
     secret: str, flags: Mapping[str, Any], variables: dict[str, str | None], file: dict[str, Any]
 ) -> None:
     """Keep a secret and its `..._file` setting only in the highest-precedence source that sets either of them."""
     settings = (secret, f"{secret}_file")
-    names = [str(name).lower() for setting in settings for name in _names(setting).choices]
+    names = [str(name).lower() for setting in settings for name in _setting_aliases(setting).choices]
     set_by_flag = any(setting in flags for setting in settings)
     if set_by_flag:
         for name in names:
@@ -468,10 +468,10 @@ def _leave_strongest(
             file.pop(setting, None)
 
 
-def names_of_variables() -> frozenset[str]:
+def setting_variable_names() -> frozenset[str]:
     """Return the names of all environment variables that correspond to a node setting."""
     return frozenset(
-        name for field in Settings.model_fields for name in map(str, _names(field).choices) if name.isupper()
+        name for field in Settings.model_fields for name in map(str, _setting_aliases(field).choices) if name.isupper()
     )
 
 
@@ -487,7 +487,7 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
             file = text_files.parse_toml(text_files.read(absolute_path(path)))
         except OSError as error:
             raise SettingsError(
-                f"The settings file {path} cannot be read ({trouble_with(path, error)});"
+                f"The settings file {path} cannot be read ({diagnose_error(path, error)});"
                 " check --config or RINGRIFT_CONFIG."
             ) from error
         except text_files.BadText as error:
@@ -509,12 +509,12 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
         reason = first_error["msg"].removeprefix("Value error, ")
         invalid_value = str(first_error["input"]) if isinstance(first_error["input"], Path) else first_error["input"]
         value_text = "" if _is_secret(name) else f" {invalid_value!r}"
-        raise SettingsError(f"Invalid {name}{value_text}: {_lower(reason)}.") from error
+        raise SettingsError(f"Invalid {name}{value_text}: {_lowercase_first(reason)}.") from error
 
 
 def _is_secret(name: str) -> bool:
     return any(word in name.lower() for word in ("token", "secret", "alert_url"))
 
 
-def _lower(message: str) -> str:
+def _lowercase_first(message: str) -> str:
     return message[:1].lower() + message[1:]

@@ -33,7 +33,7 @@ TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
 LINES_LEVEL = 3
 
 
-def _program(module: str, *arguments: str) -> tuple[str, ...]:
+def _workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
     return ("{python}", "-m", f"{WORKLOADS}.{module}", "--config", "{config}", "--seed", "{seed}", *arguments)
 
 
@@ -41,13 +41,13 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
     """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
     by_name = {
         "initial": Template(
-            argv=_program("init", "--channels", "{channels}", "--blocks", "{blocks}"),
+            argv=_workload_argv("init", "--channels", "{channels}", "--blocks", "{blocks}"),
             defaults={"channels": "32", "blocks": "1"},
             require_outputs=("model",),
             nice=nice,
         ),
         "selfplay": Template(
-            argv=_program(
+            argv=_workload_argv(
                 *("selfplay", "--games", "{games}", "--engine", "{engine}", "--model={each:model}"),
                 *("--simulations", "{simulations}", "--batch", "{batch}", "--opening-plies", "{opening_plies}"),
                 *("--foresight", "{foresight}", "--score-scale", "{score_scale}"),
@@ -66,7 +66,7 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
             nice=nice,
         ),
         "training": Template(
-            argv=_program(
+            argv=_workload_argv(
                 *("training", "--data-list", "{inputs:games}", "--init={each:init}", "--steps", "{steps}"),
                 *("--batch-size", "{batch_size}", "--learning-rate", "{learning_rate}"),
             ),
@@ -76,7 +76,7 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
             nice=nice,
         ),
         "evaluation": Template(
-            argv=_program(
+            argv=_workload_argv(
                 *("evaluation", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--engine", "{engine}"),
                 *("--simulations", "{simulations}", "--temperature", "{temperature}"),
                 *("--opening-plies", "{opening_plies}"),
@@ -93,12 +93,12 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
         ),
     }
     if level >= LINES_LEVEL:
-        by_name["initial"] = _taking(by_name["initial"], lines="off")
-        by_name["training"] = _taking(by_name["training"], policy_temperature="1", value_weight="0.5")
+        by_name["initial"] = _with_parameters(by_name["initial"], lines="off")
+        by_name["training"] = _with_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
     return by_name
 
 
-def _taking(template: Template, **defaults: str) -> Template:
+def _with_parameters(template: Template, **defaults: str) -> Template:
     """Return a copy of the template with additional parameters, each passed as a command-line option."""
     options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
     return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})

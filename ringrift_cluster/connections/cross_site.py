@@ -16,9 +16,9 @@ from dataclasses import dataclass
 
 Headers = Sequence[tuple[bytes, bytes]]
 
-_TELLING = frozenset({b"host", b"origin", b"sec-fetch-site"})
+_CHECKED_HEADERS = frozenset({b"host", b"origin", b"sec-fetch-site"})
 #: `Sec-Fetch-Site` values for a request from the same origin, and for a URL that the user typed.
-_OWN_SITE = (b"same-origin", b"none")
+_ALLOWED_FETCH_SITES = (b"same-origin", b"none")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,25 +31,27 @@ class Names:
     pages: frozenset[bytes] = frozenset()
 
 
-def names_of(hosts: Iterable[str], pages: Iterable[str] = ()) -> Names:
+def accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> Names:
     """Return the accepted names of a node that is reached directly at `hosts` and through proxies at `pages`."""
-    proxy_addresses = [_as_sent(page) for page in pages]
-    return Names(frozenset([*map(_as_sent, hosts), *map(_without_port, proxy_addresses)]), frozenset(proxy_addresses))
+    proxy_addresses = [_encode_host(page) for page in pages]
+    return Names(
+        frozenset([*map(_encode_host, hosts), *map(_without_port, proxy_addresses)]), frozenset(proxy_addresses)
+    )
 
 
 def why_refused(method: bytes, headers: Headers, names: Names) -> str:
     """Return the reason to reject a request, or an empty string if it is allowed. Header names must be lower case."""
-    checked_headers = [(name, value.lower()) for name, value in headers if name in _TELLING]
+    checked_headers = [(name, value.lower()) for name, value in headers if name in _CHECKED_HEADERS]
     hosts = [value for name, value in checked_headers if name == b"host"]
     for host in hosts:
-        if not _is_own(host, names):
+        if not _is_accepted_host(host, names):
             host_name = _without_port(host).decode("latin-1")
             return (
                 f"the host name {host_name} is not accepted, because another site could have pointed it at this node;"
                 f" if the name is correct, add it to the node's server_names: serve --server-names {host_name}"
             )
     sites = [value for name, value in checked_headers if name == b"sec-fetch-site"]
-    if any(site not in _OWN_SITE for site in sites) and not _follows_link(method, headers):
+    if any(site not in _ALLOWED_FETCH_SITES for site in sites) and not _is_navigation(method, headers):
         return "cross-site request rejected: a node without tokens accepts browser requests only from its own dashboard"
     if b"same-origin" in sites:
         # A proxy may have rewritten the Host header, so it cannot be compared with Origin.
@@ -63,7 +65,7 @@ def why_refused(method: bytes, headers: Headers, names: Names) -> str:
     return ""
 
 
-def _is_own(host: bytes, names: Names) -> bool:
+def _is_accepted_host(host: bytes, names: Names) -> bool:
     name = _without_port(host)
     last_label = name.rpartition(b".")[2]
     # Browsers always treat a host that ends in a number, or is in brackets, as an IP address.
@@ -72,7 +74,7 @@ def _is_own(host: bytes, names: Names) -> bool:
     )
 
 
-def _follows_link(method: bytes, headers: Headers) -> bool:
+def _is_navigation(method: bytes, headers: Headers) -> bool:
     """Return whether the request is a top-level navigation, whose response the linking page cannot read."""
     by_name = dict(headers)
     destination = by_name.get(b"sec-fetch-dest", b"document")
@@ -83,7 +85,7 @@ def _without_port(host: bytes) -> bytes:
     return host.partition(b":")[0].removesuffix(b".")
 
 
-def _as_sent(host: str) -> bytes:
+def _encode_host(host: str) -> bytes:
     """Encode a host name as clients send it: in lower case, with non-ASCII labels in Punycode."""
     name = host.lower().removesuffix(".")
     try:

@@ -28,7 +28,7 @@ from statemachine.errors import Code
 #: ASGI scope extension key for the connection, which lets a handler write the response body without ASGI messages.
 BODY_WRITER = "ringrift.writer"
 #: Buffered writes are flushed immediately when they reach this size.
-LARGE_BYTES = 16 * 1024
+FLUSH_THRESHOLD_BYTES = 16 * 1024
 
 
 class CoalescedWrites:
@@ -49,7 +49,7 @@ class CoalescedWrites:
             self._loop.call_soon(self._send)
         self._parts.append(data)
         self._bytes += len(data)
-        if self._bytes >= LARGE_BYTES:
+        if self._bytes >= FLUSH_THRESHOLD_BYTES:
             self._send()
 
     def _send(self) -> None:
@@ -76,15 +76,15 @@ class CoalescedWrites:
         return getattr(self._transport, name)
 
 
-SWEEP_S = 1.0
+SWEEP_INTERVAL_S = 1.0
 #: How long a rejected client may keep sending, so that it can read the error before the connection is reset.
 LINGER_S = 2.0
 #: Maximum size of an unwanted request body that is read and discarded so that the connection can be reused.
-DISCARD_BYTES = 16 * 1024 * 1024
+MAX_DISCARD_BYTES = 16 * 1024 * 1024
 #: ASGI scope key set by handlers that enforce their own timeout on the request body.
-TRICKLES = "ringrift.trickles"
+HANDLES_BODY_TIMEOUT = "ringrift.trickles"
 #: Number of file descriptors reserved for uses other than HTTP connections.
-SPARE_FILES = 512
+RESERVED_FILE_DESCRIPTORS = 512
 #: Open-file limits to try: the preferred limit, then OPEN_MAX, the most macOS accepts under an "unlimited" hard limit.
 OPEN_FILES = (65_536, 10_240)
 
@@ -114,7 +114,7 @@ class ConnectionLimits:
     pipelined: int = 32
 
 
-def with_room_for_files(limits: ConnectionLimits) -> ConnectionLimits:
+def fit_to_open_file_limit(limits: ConnectionLimits) -> ConnectionLimits:
     """Raise the process's open-file limit, and return `limits` reduced to fit the resulting number of descriptors."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for target in OPEN_FILES:
@@ -126,7 +126,7 @@ def with_room_for_files(limits: ConnectionLimits) -> ConnectionLimits:
             soft = new_limit
     if soft == resource.RLIM_INFINITY:
         return limits
-    max_connections = min(limits.connections, max(soft - SPARE_FILES, soft // 2))
+    max_connections = min(limits.connections, max(soft - RESERVED_FILE_DESCRIPTORS, soft // 2))
     return replace(limits, connections=max_connections, handshakes=min(limits.handshakes, max_connections // 4))
 
 
@@ -178,14 +178,14 @@ class Connections:
         self.open[connection] = None
         self.silent[connection] = None
         if self._sweep is None:
-            self._sweep = connection.loop.call_later(SWEEP_S, self._look, connection.loop)
+            self._sweep = connection.loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, connection.loop)
 
     def leave(self, connection: Connection) -> None:
         for group in (self.open, self.silent, self.idle):
             group.pop(connection, None)
 
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._sweep = loop.call_later(SWEEP_S, self._look, loop) if self.open else None
+    def _run_periodic_sweep(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._sweep = loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, loop) if self.open else None
         self.sweep()
 
     def sweep(self) -> None:
@@ -219,7 +219,7 @@ def plain_response(status: int, media_type: str, body: bytes) -> bytes:
 def refusal_response(problem: Problem) -> bytes:
     """Build the raw HTTP response that rejects a request with `problem`."""
     body = msgspec.json.encode(problems.problem_document(problem))
-    return plain_response(problems.TABLE[problem.code].status, problems.MEDIA_TYPE, body)
+    return plain_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
 
 
 class Connection(HttpToolsProtocol):
@@ -235,13 +235,13 @@ class Connection(HttpToolsProtocol):
         self._since = self.all.clock()
         self._body_bytes = 0
         #: Bytes received since the last parser callback.
-        self._loose_bytes = 0
+        self._unparsed_bytes = 0
         self._discarded_bytes = 0
         self._unread = (0, 0.0)
         self._problem: Problem | None = None
         self._linger_until: float | None = None
         #: The pending rejection, which is sent after the responses to earlier requests. Further input is discarded.
-        self._last_answer: Problem | None = None
+        self._pending_rejection: Problem | None = None
 
     # asyncio callbacks
 
@@ -254,19 +254,19 @@ class Connection(HttpToolsProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        if self._linger_until is not None or self._last_answer is not None:
+        if self._linger_until is not None or self._pending_rejection is not None:
             self._discard(len(data))
             return
-        self._loose_bytes += len(data)
+        self._unparsed_bytes += len(data)
         try:
             self.parser.feed_data(data)
         except httptools.HttpParserUpgrade:
             # The protocol upgrade is ignored, and the request is handled as a normal one.
-            self._loose_bytes = 0
+            self._unparsed_bytes = 0
         except httptools.HttpParserError as error:
             self.refuse(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
         else:
-            if self._loose_bytes > self.all.limits.header_bytes:
+            if self._unparsed_bytes > self.all.limits.header_bytes:
                 self.refuse(self._too_large())
 
     def timeout_keep_alive_handler(self) -> None:
@@ -278,17 +278,17 @@ class Connection(HttpToolsProtocol):
         super().on_message_begin()
         self.scope["extensions"] = cast(Any, {BODY_WRITER: self})
         self._head_since = self.all.clock()
-        self._head_bytes = self._loose_bytes = 0
+        self._head_bytes = self._unparsed_bytes = 0
 
     def on_url(self, url: bytes) -> None:
-        self._loose_bytes = 0
+        self._unparsed_bytes = 0
         self.url += url
         if len(self.url) > self.all.limits.url_bytes:
             self._refused("uri_too_long", f"the path and query exceed {self.all.limits.url_bytes} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         super().on_header(name, value)
-        self._loose_bytes = 0
+        self._unparsed_bytes = 0
         self._head_bytes += len(name) + len(value)
         if self._head_bytes > self.all.limits.header_bytes or len(self.headers) > self.all.limits.headers:
             self._problem = self._too_large()
@@ -316,7 +316,7 @@ class Connection(HttpToolsProtocol):
             self.cycle.keep_alive = False
 
     def on_body(self, body: bytes) -> None:
-        self._loose_bytes = 0
+        self._unparsed_bytes = 0
         self._body_bytes += len(body)
         if self.cycle.response_complete:
             self._discard(len(body))
@@ -329,9 +329,9 @@ class Connection(HttpToolsProtocol):
         super().on_response_complete()
         if unread_body and self.expect_100_continue and not self._body_bytes:
             # The client never received 100 Continue, so its next bytes could be either the body or a new request.
-            self._close_slowly()
-        elif self._last_answer is not None and not self._in_progress() and not self.transport.is_closing():
-            self.refuse(self._last_answer)
+            self._lingering_close()
+        elif self._pending_rejection is not None and not self._in_progress() and not self.transport.is_closing():
+            self.refuse(self._pending_rejection)
 
     # Direct writes for the replication stream, used after the response headers have been sent
 
@@ -369,7 +369,7 @@ class Connection(HttpToolsProtocol):
     def refuse(self, problem: Problem) -> None:
         """Send an error response and close the connection, after responding to earlier complete requests."""
         if self._in_progress() and not self.cycle.more_body:
-            self._last_answer = problem
+            self._pending_rejection = problem
             return
         if self._in_progress() and (self.cycle.response_started or self.pipeline):
             self.cut(problem.code)
@@ -380,7 +380,7 @@ class Connection(HttpToolsProtocol):
             # Notify a handler that is still reading the request body of the disconnect.
             self.cycle.disconnected = True
             self.cycle.message_event.set()
-        self._close_slowly()
+        self._lingering_close()
 
     def cut(self, reason: str) -> None:
         """Abort the connection immediately, without sending a response."""
@@ -388,7 +388,7 @@ class Connection(HttpToolsProtocol):
         self.all.leave(self)
         self.transport.abort()
 
-    def _close_slowly(self) -> None:
+    def _lingering_close(self) -> None:
         # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
         if self._linger_until is None and self.transport.can_write_eof() and not self.transport.is_closing():
             self._linger_until = self.all.clock() + LINGER_S
@@ -400,7 +400,7 @@ class Connection(HttpToolsProtocol):
 
     def _discard(self, count: int) -> None:
         self._discarded_bytes += count
-        if self._discarded_bytes > DISCARD_BYTES:
+        if self._discarded_bytes > MAX_DISCARD_BYTES:
             self.cut("too_large")
 
     def _in_progress(self) -> bool:
@@ -412,7 +412,7 @@ class Connection(HttpToolsProtocol):
         """Close the connection if it has timed out. Return the number of unread response bytes."""
         if self.transport.is_closing():
             # A closing transport keeps its socket until the buffer drains. asyncio limits that time only for TLS.
-            return self._look_at_answer(now, limits) if self.scheme == "http" else 0
+            return self._check_unread_response(now, limits) if self.scheme == "http" else 0
         if self._linger_until is not None:
             if now > self._linger_until:
                 self.transport.abort()
@@ -427,7 +427,7 @@ class Connection(HttpToolsProtocol):
             # Once a request has started, it gets the full `head_s`, regardless of the preceding idle time.
             if self._head_since is None and now - self._since > idle_limit_s:
                 self.transport.close()
-        elif self.cycle.more_body and not self.flow.read_paused and TRICKLES not in self.cycle.scope:
+        elif self.cycle.more_body and not self.flow.read_paused and HANDLES_BODY_TIMEOUT not in self.cycle.scope:
             late_s = now - self._since - limits.body_grace_s
             if late_s * limits.body_bytes_per_s > self._body_bytes:
                 self.refuse(
@@ -435,9 +435,9 @@ class Connection(HttpToolsProtocol):
                         "request_timeout", f"the request body arrived at less than {limits.body_bytes_per_s} bytes/s"
                     )
                 )
-        return self._look_at_answer(now, limits)
+        return self._check_unread_response(now, limits)
 
-    def _look_at_answer(self, now: float, limits: ConnectionLimits) -> int:
+    def _check_unread_response(self, now: float, limits: ConnectionLimits) -> int:
         size = self.transport.get_write_buffer_size()
         previous_size, since = self._unread
         if not size or size < previous_size or not previous_size:

@@ -31,9 +31,9 @@ log = logging.getLogger(__name__)
 #: Maximum number of concurrent unauthenticated connections on the Raft port.
 MAX_PENDING = 64
 #: Number of connections to accept before yielding to the event loop.
-ACCEPTED_IN_A_ROW = 16
+ACCEPT_BATCH_SIZE = 16
 #: Retry delay after accept() fails because the process or the kernel has run out of file descriptors.
-PAUSE_S = 0.1
+ACCEPT_RETRY_S = 0.1
 
 
 class HasTransport(Protocol):
@@ -92,7 +92,7 @@ class PendingConnections:
         self.remove(connection)
 
 
-def origin_of(address: str) -> str:
+def connection_limit_key(address: str) -> str:
     """Return the key for counting connections per host. IPv6 addresses are grouped by /64, which one host can own."""
     try:
         ip = ip_address(address.partition("%")[0])
@@ -122,10 +122,10 @@ async def accept(
             refusals["accept_failed"] += 1
             log.warning("event=accept_failed error=%s", error)
             make_room()
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(ACCEPT_RETRY_S)
             continue
-        admit(client_socket, origin_of(str(address[0])))
-        batch_count = (batch_count + 1) % ACCEPTED_IN_A_ROW
+        admit(client_socket, connection_limit_key(str(address[0])))
+        batch_count = (batch_count + 1) % ACCEPT_BATCH_SIZE
         if not batch_count:
             await asyncio.sleep(0)
 
@@ -144,7 +144,7 @@ async def connect(
     """
     if tls is not None and clear_too:
         async with asyncio.timeout(handshake_s):
-            tls = tls if await speaks_tls(client_socket) else None
+            tls = tls if await starts_with_tls_record(client_socket) else None
     instance: Any = protocol()
     with aborted_on_cancel(instance):
         return await asyncio.get_running_loop().connect_accepted_socket(
@@ -167,7 +167,7 @@ def aborted_on_cancel(protocol: HasTransport) -> Iterator[None]:
         raise
 
 
-async def speaks_tls(client_socket: socket.socket) -> bool:
+async def starts_with_tls_record(client_socket: socket.socket) -> bool:
     """Wait for the first byte of a connection and return whether it starts a TLS record."""
     loop = asyncio.get_running_loop()
     while True:
@@ -183,11 +183,11 @@ async def speaks_tls(client_socket: socket.socket) -> bool:
 
 
 #: Timeout for a TLS handshake on the HTTPS port.
-HANDSHAKE_S = 10.0
+HANDSHAKE_TIMEOUT_S = 10.0
 #: Limits on the time and number of reads spent letting a plain HTTP client on the TLS port receive the error response.
 LINGER_S = 2.0
 DISCARDED_READS = 64
-IN_CLEAR = refusal_response(
+TLS_REQUIRED_RESPONSE = refusal_response(
     Problem(
         Code.INVALID,
         "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca)",
@@ -218,14 +218,14 @@ class HttpListener:
         self._tls = tls
         self._protocol = protocol
         self._refusals = refusals
-        self._clear_too = clear_too
+        self._allow_plaintext = clear_too
         self._pending = PendingConnections(handshakes)
-        self._shaking: set[asyncio.Task[None]] = set()
-        self._accepting = asyncio.get_running_loop().create_task(accept(listener, refusals, self._admit, make_room))
+        self._handshake_tasks: set[asyncio.Task[None]] = set()
+        self._accept_task = asyncio.get_running_loop().create_task(accept(listener, refusals, self._admit, make_room))
 
     def close(self) -> None:
         """Stop accepting connections, and close those that have not completed their handshake."""
-        for task in (self._accepting, *self._shaking):
+        for task in (self._accept_task, *self._handshake_tasks):
             task.cancel()
         # Unregister the socket before closing it. After a role change it stays open under another descriptor, so the
         # event loop would keep watching the old descriptor number, which the next server's socket reuses.
@@ -233,15 +233,15 @@ class HttpListener:
         self._listener.close()
 
     async def wait_closed(self) -> None:
-        await asyncio.wait({self._accepting, *self._shaking})
+        await asyncio.wait({self._accept_task, *self._handshake_tasks})
 
     def _admit(self, client_socket: socket.socket, origin: str) -> None:
-        task = asyncio.get_running_loop().create_task(self._shake(client_socket))
+        task = asyncio.get_running_loop().create_task(self._handshake(client_socket))
         connection = PendingConnection(origin, task.cancel)
-        self._shaking.add(task)
+        self._handshake_tasks.add(task)
 
         def done(_: asyncio.Task[None]) -> None:
-            self._shaking.discard(task)
+            self._handshake_tasks.discard(task)
             self._pending.remove(connection)
             if task.cancelled():
                 # A task that is cancelled before it starts does not close its socket.
@@ -254,29 +254,31 @@ class HttpListener:
             self._refusals["too_many_handshakes"] += 1
             evicted.close()
 
-    async def _shake(self, client_socket: socket.socket) -> None:
+    async def _handshake(self, client_socket: socket.socket) -> None:
         try:
-            if self._tls is not None and not self._clear_too and not await self._begins_with_tls(client_socket):
+            if self._tls is not None and not self._allow_plaintext and not await self._begins_with_tls(client_socket):
                 self._refusals["tls"] += 1
-                await _explain(client_socket)
+                await _send_tls_required(client_socket)
                 return
-            await connect(client_socket, self._protocol, self._tls, HANDSHAKE_S, clear_too=self._clear_too)
+            await connect(
+                client_socket, self._protocol, self._tls, HANDSHAKE_TIMEOUT_S, clear_too=self._allow_plaintext
+            )
         except (OSError, TimeoutError) as error:
             client_socket.close()
             self._refusals["tls"] += 1
             log.debug("event=http_handshake_failed reason=%s", error)
 
     async def _begins_with_tls(self, client_socket: socket.socket) -> bool:
-        async with asyncio.timeout(HANDSHAKE_S):
-            return await speaks_tls(client_socket)
+        async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+            return await starts_with_tls_record(client_socket)
 
 
-async def _explain(client_socket: socket.socket) -> None:
+async def _send_tls_required(client_socket: socket.socket) -> None:
     """Send an unencrypted error response to a client that used plain HTTP on a TLS port."""
     loop = asyncio.get_running_loop()
     with client_socket, contextlib.suppress(OSError, TimeoutError):
         async with asyncio.timeout(LINGER_S):
-            await loop.sock_sendall(client_socket, IN_CLEAR)
+            await loop.sock_sendall(client_socket, TLS_REQUIRED_RESPONSE)
             client_socket.shutdown(socket.SHUT_WR)
             # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
             for _ in range(DISCARDED_READS):

@@ -7,7 +7,7 @@ import httpx
 PROBE_TIMEOUT_S = 2.0
 
 
-async def node_answers(http: httpx.AsyncClient, peer: str, address: str) -> bool:
+async def is_node_reachable(http: httpx.AsyncClient, peer: str, address: str) -> bool:
     """Return whether node `peer` responds at `address`. The ID is checked because many nodes advertise 127.0.0.1."""
     try:
         response = await http.get(f"{address}/health", timeout=PROBE_TIMEOUT_S)

@@ -21,7 +21,7 @@ import msgspec
 
 from executors.backoff import Backoff
 from ringrift_cluster.protocol.http_errors import NOT_SENT, describe_error
-from ringrift_cluster.protocol.problems import TABLE, ProblemDocument, read_problem
+from ringrift_cluster.protocol.problems import ERROR_KINDS, ProblemDocument, read_problem
 from ringrift_cluster.protocol.voters import Transferred
 from statemachine import replica as rp
 from statemachine.errors import UNDECODABLE, Code, Refused
@@ -32,15 +32,15 @@ T = TypeVar("T")
 PROPOSE, HEARTBEAT = "/propose", "/heartbeat"
 MSGPACK = "application/msgpack"
 
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 #: Maximum time that a voter waits for the outcome of a proposal.
 MAX_WAIT_S = 60.0
 #: An unreachable voter is tried last for this long.
-AVOID_S = 10.0
+UNREACHABLE_PENALTY_S = 10.0
 #: Timeouts of a leadership transfer request: per voter, and in total.
-HAND_OVER_S, ALL_HAND_OVER_S = 20.0, 60.0
+TRANSFER_TIMEOUT_S, TOTAL_TRANSFER_TIMEOUT_S = 20.0, 60.0
 #: Maximum size of a response body, except for streams and snapshots.
-MAX_ANSWER_BYTES = 16 * 1024 * 1024
+MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 #: Delay before retrying a proposal that no voter has accepted.
 _BACKOFF = Backoff(0.1, 0.75)
 
@@ -73,7 +73,7 @@ class VoterConnection:
             raise ValueError("a follower requires at least one voter")
         self._configured = dict(urls)
         #: The voter URLs from the cluster state, and the URLs currently in use.
-        self._logged: Mapping[str, str] = {}
+        self._replicated_urls: Mapping[str, str] = {}
         self._urls = dict(urls)
         self._rng = rng or random.Random()
         self._order = sorted(urls)
@@ -82,7 +82,7 @@ class VoterConnection:
         self._clock = clock
         self.leader: str | None = None
         #: The time of the last failed connection to each voter.
-        self._missed_s: dict[str, float] = {}
+        self._unreachable_at_s: dict[str, float] = {}
         #: The voter that is streaming the Raft log to this node, or empty if there is none.
         self.source = ""
 
@@ -96,7 +96,7 @@ class VoterConnection:
     @property
     def voting(self) -> list[str]:
         """The voters in the cluster state, or the configured voters if the state is not known yet."""
-        return [voter for voter in self._order if voter in (self._logged or self._urls)]
+        return [voter for voter in self._order if voter in (self._replicated_urls or self._urls)]
 
     def url(self, voter: str) -> str:
         return self._urls[voter]
@@ -109,16 +109,16 @@ class VoterConnection:
         """
         previous = self._order.pop(0)
         self._order.append(previous)
-        configured, replicated = self._configured.get(previous, ""), self._logged.get(previous, "")
+        configured, replicated = self._configured.get(previous, ""), self._replicated_urls.get(previous, "")
         # Never replace an https URL with an http URL.
         if configured and replicated and configured.startswith("https:") == replicated.startswith("https:"):
             self._urls[previous] = configured if self._urls[previous] == replicated else replicated
 
     def update_addresses(self, urls: Mapping[str, str]) -> None:
         """Update the voter list from the cluster state. Voters listed only in the node's settings are tried last."""
-        if urls == self._logged or not urls:
+        if urls == self._replicated_urls or not urls:
             return
-        self._logged = dict(urls)
+        self._replicated_urls = dict(urls)
         merged_urls = {**{n: u for n, u in self._configured.items() if n not in urls}, **urls}
         retained = [v for v in self._order if v in urls]
         added = sorted(urls.keys() - set(retained))
@@ -132,8 +132,10 @@ class VoterConnection:
 
         This node may be unable to reach the leader's address. The other voters forward requests to the leader.
         """
-        cutoff = self._clock() - AVOID_S
-        return sorted(self._order, key=lambda voter: (self._missed_s.get(voter, cutoff) > cutoff, voter != self.leader))
+        cutoff = self._clock() - UNREACHABLE_PENALTY_S
+        return sorted(
+            self._order, key=lambda voter: (self._unreachable_at_s.get(voter, cutoff) > cutoff, voter != self.leader)
+        )
 
     # Requests that any voter can handle
 
@@ -151,7 +153,9 @@ class VoterConnection:
 
         # An empty proposal (a barrier) changes nothing, so it is safe to retry.
         retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
-        return await self._in_turn(self._leader_first, ask, timeout_s, retryable, _BACKOFF.pauses(self._rng))
+        return await self._request_with_failover(
+            self._leader_first, ask, timeout_s, retryable, _BACKOFF.pauses(self._rng)
+        )
 
     async def heartbeat(self, beat: Beat, timeout_s: float) -> int:
         """Send a heartbeat to any voter that accepts it, and return the log index at which it was applied.
@@ -163,19 +167,19 @@ class VoterConnection:
         async def ask(voter: str, remaining_s: float) -> _BeatApplied:
             return await self._post(voter, HEARTBEAT, body, _decode_beat, remaining_s)
 
-        return (await self._in_turn(self._order.copy, ask, timeout_s)).index
+        return (await self._request_with_failover(self._order.copy, ask, timeout_s)).index
 
     async def transfer_leadership(self, target: str | None) -> str:
         """Request a leadership transfer and return the ID of the new leader. Raises ReplicaError."""
         body = msgspec.json.encode({"target": target} if target else {})
 
         async def ask(voter: str, remaining_s: float) -> Transferred:
-            within_s = min(remaining_s, HAND_OVER_S)
+            within_s = min(remaining_s, TRANSFER_TIMEOUT_S)
             return await self._post(voter, "/admin/election/start", body, _decode_leader, within_s, "application/json")
 
-        return (await self._in_turn(self._leader_first, ask, ALL_HAND_OVER_S)).leader_id
+        return (await self._request_with_failover(self._leader_first, ask, TOTAL_TRANSFER_TIMEOUT_S)).leader_id
 
-    async def _in_turn(
+    async def _request_with_failover(
         self,
         voters: Callable[[], list[str]],
         ask: Callable[[str, float], Awaitable[T]],
@@ -217,30 +221,30 @@ class VoterConnection:
         """POST to a voter and return the decoded response. Raises ReplicaError, or Refused for a rejected heartbeat."""
         headers = {"content-type": media_type, "accept-encoding": "identity"}
         # Forward the token of the request being served, if any. Otherwise the node's own token is used.
-        if caller_authorization := rp.on_behalf.get():
+        if caller_authorization := rp.caller_authorization.get():
             headers["authorization"] = caller_authorization
         try:
             async with (
-                answered_within(within_s),
+                response_deadline(within_s),
                 self._http.stream(
                     "POST",
                     self._urls[voter] + path,
                     content=body,
                     headers=httpx.Headers(headers, encoding="latin-1"),
                     # A connection failure must be detected before the overall timeout expires.
-                    timeout=httpx.Timeout(within_s, connect=min(CONNECT_S, within_s / 2)),
+                    timeout=httpx.Timeout(within_s, connect=min(CONNECT_TIMEOUT_S, within_s / 2)),
                     **request,
                 ) as response,
             ):
-                response_body = await read_answer(response)
+                response_body = await read_response_body(response)
         except NOT_SENT as error:
-            self._missed_s[voter] = self._clock()
+            self._unreachable_at_s[voter] = self._clock()
             raise rp.NoLeader(f"voter {voter} is unreachable ({describe_error(error)})") from error
         except httpx.HTTPError as error:
             raise rp.OutcomeUnknown(
                 f"the request was sent to voter {voter}, but no response was received ({describe_error(error)})"
             ) from error
-        self._missed_s.pop(voter, None)
+        self._unreachable_at_s.pop(voter, None)
         if response.status_code != httpx.codes.OK:
             problem = read_problem(response_body)
             if path == HEARTBEAT and problem.code in tuple(Code):
@@ -253,7 +257,7 @@ class VoterConnection:
 
 
 @asynccontextmanager
-async def answered_within(seconds: float) -> AsyncIterator[None]:
+async def response_deadline(seconds: float) -> AsyncIterator[None]:
     """Raise ReadTimeout if the block takes longer than `seconds`. httpx limits only the time between two reads."""
     try:
         async with asyncio.timeout(seconds):
@@ -262,13 +266,13 @@ async def answered_within(seconds: float) -> AsyncIterator[None]:
         raise httpx.ReadTimeout(f"the response took more than {seconds:g} s") from error
 
 
-async def read_answer(response: httpx.Response) -> bytes:
-    """Read a response body. Raises HTTPError if reading fails or the body exceeds `MAX_ANSWER_BYTES`."""
+async def read_response_body(response: httpx.Response) -> bytes:
+    """Read a response body. Raises HTTPError if reading fails or the body exceeds `MAX_RESPONSE_BYTES`."""
     body = bytearray()
     async for chunk in response.aiter_raw():
         body += chunk
-        if len(body) > MAX_ANSWER_BYTES:
-            raise httpx.ReadError(f"the response exceeds {MAX_ANSWER_BYTES} bytes")
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise httpx.ReadError(f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
     return bytes(body)
 
 
@@ -284,7 +288,7 @@ def describe_refusal(voter: str, status: int, problem: ProblemDocument) -> str:
 
 def _replica_error(voter: str, status: int, problem: ProblemDocument) -> rp.ReplicaError:
     message = describe_refusal(voter, status, problem)
-    kind = TABLE.get(problem.code)
+    kind = ERROR_KINDS.get(problem.code)
     if status in (404, 405) or (kind is not None and kind.ask_another):
         return rp.NoLeader(message)
     match problem.code:

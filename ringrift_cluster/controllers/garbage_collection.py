@@ -18,17 +18,17 @@ from statemachine.settings.game_configs import Training
 from statemachine.state import State
 from statemachine.work import availability, checkpoints
 from statemachine.work.project_versions import PROJECT
-from statemachine.work.window import games_for, learnt_from
+from statemachine.work.window import games_for, totals_with_shared_games
 
 #: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
 #: Earlier releases kept exports and by-products, so these expire only after the cluster reaches this feature level.
 OUTPUTS_LEVEL = 4
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
-OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC})
+KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC})
 
 #: Matches the names of the jobs that controllers create. An artifact keeps its job's name after the job is deleted.
-_LOOP_JOB = (
+_PIPELINE_JOB_PATTERN = (
     r"(?:training-{key}-g\d+-\d+(?:-(?P<step>.+))?"
     r"|(?:selfplay|initial)-{key}-\d+"
     r"|(?:gauntlet|watch|rating|validation)-{key}-(?:g\d+-)?[0-9a-f]{{8,}}(?:-.+)?"
@@ -64,17 +64,17 @@ def expired(state: State) -> Iterator[Expiry]:
 def _past_lifetime(state: State) -> Iterator[Expiry]:
     for game in state.configs():
         if state.index.game_of(game) == game:
-            yield from _of_game(state, game)
+            yield from _expired_games_and_models(state, game)
     since = state.now_ms - state.retention.work_ms
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
             old = (digest for _, digest in files if state.artifacts[digest].created_at_ms < since)
             yield from ((digest, "no project lists this code version any more") for digest in old)
-        elif kind not in OWN_RULES and key and state.cluster.feature_level >= OUTPUTS_LEVEL:
-            yield from _loop_outputs(state, kind, key)
+        elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.feature_level >= OUTPUTS_LEVEL:
+            yield from _expired_pipeline_outputs(state, kind, key)
 
 
-def _of_game(state: State, game: str) -> Iterator[Expiry]:
+def _expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
     """Yield the expired games and models of a config and its experiment branches, which share game files."""
     branches = state.index.branches.get(game, {})
     since = state.now_ms - state.retention.work_ms
@@ -99,7 +99,7 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
     self-play games, of which the user has no other copy. Files that no node can serve displace nothing, because
     training reads older files instead.
     """
-    totals = learnt_from(state, key)
+    totals = totals_with_shared_games(state, key)
     limit = window_games(training, totals.games_behind if totals else 0) * state.retention.window_multiple
     old = []
     served: dict[str, bool] = {}
@@ -112,7 +112,7 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
         if config != key:
             borrowed.add(digest)
         if holders not in served:
-            served[holders] = not availability.unserved(state, digest)
+            served[holders] = not availability.is_unavailable(state, digest)
         if served[holders]:
             newer += games
             if not imported:
@@ -127,7 +127,7 @@ def _old_models(state: State, key: str) -> Iterator[Expiry]:
     deletable = model_registry.deletable_models(state, key)
     champion = state.models.get(queries.champion(state, key))
     # A candidate that could not be evaluated may be the best model, so keep it until a later model wins a gating match.
-    since = champion.seq if champion and not model_registry.was_first(champion) else 0
+    since = champion.seq if champion and not model_registry.is_initial_champion(champion) else 0
     rejected = [
         model.digest
         for model in deletable
@@ -145,10 +145,10 @@ def _old_models(state: State, key: str) -> Iterator[Expiry]:
         yield from ((digest, reason) for digest in digests if digest in state.artifacts)
 
 
-def _loop_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
+def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
     """Yield the expired outputs of preprocessing stages, such as exports, and by-products of other pipeline jobs."""
     artifacts, jobs = state.artifacts, state.jobs
-    match_job = re.compile(_LOOP_JOB.format(key=re.escape(key))).fullmatch
+    match_job = re.compile(_PIPELINE_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     model_jobs = {artifacts[digest].job for _, digest in state.index.artifacts.get(("model", key), ())}
     contenders = (queries.champion(state, key), *queries.candidates(state, key))
     training_items = {state.models[digest].work for digest in contenders if digest}

@@ -15,9 +15,9 @@ from urllib.parse import quote
 
 import httpx
 
-from ringrift_cluster.connections.probe import node_answers
+from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
-from ringrift_cluster.controllers.evaluation.audits import repeat_evaluations
+from ringrift_cluster.controllers.evaluation.audits import queue_audits
 from ringrift_cluster.controllers.evaluation.match_plans import play_plans
 from ringrift_cluster.controllers.evaluation.ratings import rate_champions
 from ringrift_cluster.controllers.experiments.branches import end_branches
@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.experiments.populations import run_populations
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
-from ringrift_cluster.controllers.health.faults import release_held_nodes, stop_hung_jobs
+from ringrift_cluster.controllers.health.faults import release_quarantined_nodes, stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import batches
 from ringrift_cluster.controllers.health.suspect_probes import Suspect
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
@@ -61,31 +61,33 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "plans": (play_plans, 5.0),
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
-    "holds": (release_held_nodes, 5.0),
+    "holds": (release_quarantined_nodes, 5.0),
     "searches": (run_searches, 5.0),
     "heuristics": (try_weights, 5.0),
-    "audits": (repeat_evaluations, 30.0),
+    "audits": (queue_audits, 30.0),
     "branches": (end_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
     "branch_populations": (run_populations, 5.0),
 }
 #: The controllers that keep running while the cluster is paused.
-IN_PAUSES = frozenset({"holds"})
+RUN_WHILE_PAUSED = frozenset({"holds"})
 #: Maximum number of commands and bytes per proposal. A Raft log entry can hold twice as many bytes.
 BATCH = 64
 BATCH_BYTES = MAX_COMMAND_BYTES
 #: How often a node that is not the leader checks whether it has become the leader.
-IDLE_S = 0.25
+LEADER_POLL_INTERVAL_S = 0.25
 #: Minimum delay between two runs of a controller. On a busy cluster, every Raft log entry wakes the controllers.
 MIN_PAUSE_S = 0.05
-#: Controllers run on the consensus thread, so each sleeps for `REST` times the duration of its last run. A controller
-#: with a backlog uses the factor `BUSY_REST` instead.
-REST, BUSY_REST = 29, 3
+#: Controllers run on the consensus thread, so each sleeps for `SLEEP_FACTOR` times the duration of its last run. A
+#: controller with a backlog uses the factor `BUSY_SLEEP_FACTOR` instead.
+SLEEP_FACTOR, BUSY_SLEEP_FACTOR = 29, 3
 #: Timeout for a probe of a suspect node through another node.
 INDIRECT_TIMEOUT_S = 5.0
 
 #: Rejection codes that indicate that the controller acted on slightly stale state.
-RACES = frozenset({Code.CONFLICT, Code.ILLEGAL_TRANSITION, Code.INELIGIBLE, Code.STALE_INCARNATION, Code.EVIDENCE})
+STALE_STATE_CODES = frozenset(
+    {Code.CONFLICT, Code.ILLEGAL_TRANSITION, Code.INELIGIBLE, Code.STALE_INCARNATION, Code.EVIDENCE}
+)
 
 
 class Controllers:
@@ -124,30 +126,30 @@ class Controllers:
     async def _supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         await supervise(self.reports[name], run, clock=self._monotonic_s, wall_s=self._wall_s)
 
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         status = self._replica.status()
         return status.role == "leader" and status.ready
 
     async def _loop(self, name: str, policy: Policy, every_s: float) -> None:
         report = self.reports[name]
         while True:
-            if not self._leads():
-                report.rests()
-                await asyncio.sleep(IDLE_S)
+            if not self._is_leader():
+                report.mark_idle()
+                await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             try:
                 index, duration_s, refused, count = await self._run_policy(name, policy)
             except ReplicaError as error:
                 # The leader has changed or the proposal queue is full. The next run recomputes the commands.
-                report.went_badly(error)
-                await asyncio.sleep(IDLE_S)
+                report.record_failure(error)
+                await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
-            report.went_well(self._wall_s())
+            report.record_success(self._wall_s())
             if count >= BATCH and not refused:
-                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_REST * duration_s))
+                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * duration_s))
                 continue
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
-            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, REST * duration_s))
+            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, SLEEP_FACTOR * duration_s))
             await self._replica.wait_for(index + 1, every_s)
 
     async def _run_policy(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
@@ -161,7 +163,7 @@ class Controllers:
         def decide(state: State) -> tuple[bool, list[Command], float]:
             start_s = self._monotonic_s()
             enabled = state.controller(name).enabled
-            paused = state.cluster.paused and name not in IN_PAUSES
+            paused = state.cluster.paused and name not in RUN_WHILE_PAUSED
             commands = policy(state) if enabled and not paused else []
             return enabled, commands, self._monotonic_s() - start_s
 
@@ -171,7 +173,7 @@ class Controllers:
         refused = False
         for batch in self._batches(name, commands):
             index, codes = await self._propose(name, batch)
-            refused |= not RACES.issuperset(codes)
+            refused |= not STALE_STATE_CODES.issuperset(codes)
         return index, duration_s, refused, len(commands)
 
     def _batches(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
@@ -199,7 +201,7 @@ class Controllers:
             if isinstance(result, Rejected):
                 codes.append(result.code)
                 self.refusals[result.code] = self.refusals.get(result.code, 0) + 1
-                level = logging.DEBUG if result.code in RACES else logging.WARNING
+                level = logging.DEBUG if result.code in STALE_STATE_CODES else logging.WARNING
                 log.log(
                     level,
                     "event=command_refused controller=%s command=%s code=%s index=%d detail=%s",
@@ -216,9 +218,9 @@ class Controllers:
         report = self.reports["target_elo"]
         fitted: list[target_elo.FitInput] = []
         while True:
-            await asyncio.sleep(IDLE_S * 4)
-            if not self._leads():
-                report.rests()
+            await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
+            if not self._is_leader():
+                report.mark_idle()
                 continue
             start_s = self._monotonic_s()
             try:
@@ -228,39 +230,39 @@ class Controllers:
                 for batch in self._batches("target_elo", commands):
                     await self._propose("target_elo", batch)
             except ReplicaError as error:
-                report.went_badly(error)
+                report.record_failure(error)
                 continue
             fitted = inputs
-            report.went_well(self._wall_s())
+            report.record_success(self._wall_s())
             # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
-            await asyncio.sleep(REST * duration_s)
+            await asyncio.sleep(SLEEP_FACTOR * duration_s)
 
     async def _liveness(self) -> None:
         report = self.reports["liveness"]
         while True:
-            await asyncio.sleep(IDLE_S * 4)
-            if not self._leads():
-                report.rests()
+            await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
+            if not self._is_leader():
+                report.mark_idle()
                 continue
             try:
                 node_id = self._replica.status().node_id
                 suspects = await self._replica.read(partial(suspect_probes.suspects, leader=node_id))
-                witnesses = await asyncio.gather(*(self._answered_to(suspect, node_id) for suspect in suspects.value))
+                witnesses = await asyncio.gather(*(self._probe_suspect(suspect, node_id) for suspect in suspects.value))
                 pairs = zip(suspects.value, witnesses, strict=True)
                 commands = [
                     VouchForPeer(probed.peer, probed.incarnation, witness) for probed, witness in pairs if witness
                 ]
                 # Probes take up to 2 seconds, so check that this node is still the leader.
-                for batch in self._batches("liveness", commands) if self._leads() else ():
+                for batch in self._batches("liveness", commands) if self._is_leader() else ():
                     await self._propose("liveness", batch)
             except ReplicaError as error:
-                report.went_badly(error)
+                report.record_failure(error)
                 continue
-            report.went_well(self._wall_s())
+            report.record_success(self._wall_s())
 
-    async def _answered_to(self, suspect: Suspect, node_id: str) -> str:
+    async def _probe_suspect(self, suspect: Suspect, node_id: str) -> str:
         """Return the name of a node that can reach the suspect, or "" if none can. This node is tried first."""
-        if await node_answers(self._http, suspect.peer, suspect.address):
+        if await is_node_reachable(self._http, suspect.peer, suspect.address):
             return node_id
         results = await asyncio.gather(*(self._probe_from(address, suspect.peer) for _, address in suspect.helpers))
         return next((name for (name, _), reachable in zip(suspect.helpers, results, strict=True) if reachable), "")

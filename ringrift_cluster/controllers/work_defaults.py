@@ -11,7 +11,7 @@ from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import known_names, similar
 from ringrift_cluster.compat.names import PARAMETERS
-from ringrift_cluster.controllers.work_items import taking
+from ringrift_cluster.controllers.work_items import with_upstream_inputs
 from statemachine import queries
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.work import AddWork, AddWork2
@@ -21,10 +21,10 @@ from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
-from statemachine.work.queue import taken_by_workers
+from statemachine.work.queue import has_active_worker
 
 #: The inputs that a game config supplies automatically to programs that read them.
-FILES = {"model": queries.champion, WEIGHTS: heuristics.weights}
+DEFAULT_INPUTS = {"model": queries.champion, WEIGHTS: heuristics.weights}
 
 
 def complete(state: State, command: AddWork) -> AddWork:
@@ -33,29 +33,29 @@ def complete(state: State, command: AddWork) -> AddWork:
     if existing is not None:
         existing_params = existing.spec.params if existing.spec.template and not command.template else {}
         command = _with_template(state, command, existing.spec.template, existing_params)
-        return with_files(state, replace(command, needs=command.needs or existing.spec.needs))
+        return with_default_inputs(state, replace(command, needs=command.needs or existing.spec.needs))
     config = state.config(command.config)
     if config is None and not command.template:
         return command
     stage = config.stages.get(command.work_type) if config is not None else None
-    if not command.template and stage is not None and not taken_by_workers(state, command.work_type, command.config):
+    if not command.template and stage is not None and not has_active_worker(state, command.work_type, command.config):
         stage_item = _as_stage(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
         # that is left to external workers might never run.
-        command = stage_item if lacking(state, stage_item) in ("", "{model}") else command
+        command = stage_item if missing_arguments(state, stage_item) in ("", "{model}") else command
     command = _with_template(state, command, command.template, {})
     if command.needs is None and command.template and config is not None:
         command = replace(command, needs=_needs(state, config, command))
-    return with_files(state, command)
+    return with_default_inputs(state, command)
 
 
-def lacking(state: State, command: AddWork) -> str:
+def missing_arguments(state: State, command: AddWork) -> str:
     """Describe what a new work item is missing to run its template. Return "" if nothing is missing."""
     template = state.template(command.template)
     if template is None:
         return f"the setting template/{command.template}"
-    names = inputs_of(command)
-    if missing := templates.missing(template, command, names):
+    names = input_names(command)
+    if missing := templates.missing_placeholders(template, command, names):
         return " and ".join(f"{{{name}}}" for name in missing)
     missing_lists = [
         prefix for prefix in templates.list_prefixes(template) if not any(n.startswith(prefix) for n in names)
@@ -68,27 +68,27 @@ def lacking(state: State, command: AddWork) -> str:
     return ""
 
 
-def left_to_workers(state: State, command: AddWork) -> str:
+def external_worker_note(state: State, command: AddWork) -> str:
     """Explain why a work item without a template waits for an external worker."""
     config = state.config(command.config)
     stage = config.stages.get(command.work_type) if config is not None else None
     stage_item = _as_stage(state, command, stage) if stage is not None else command
-    missing = lacking(state, stage_item) if stage_item.template else ""
+    missing = missing_arguments(state, stage_item) if stage_item.template else ""
     detail = f", and is missing {missing} for its config's template {stage_item.template!r}" if missing else ""
-    hint = _without_worker(state, command)
+    hint = _template_hint(state, command)
     return f"the item has no template{detail}; it waits for an external worker to claim it{hint}"
 
 
-def _without_worker(state: State, command: AddWork) -> str:
+def _template_hint(state: State, command: AddWork) -> str:
     """Return a hint on how to run a work item on the cluster, if it has no config and no external worker handles it."""
-    if command.config or taken_by_workers(state, command.work_type, command.config):
+    if command.config or has_active_worker(state, command.work_type, command.config):
         return ""
     config = next((name for name, settings in state.configs().items() if command.work_type in settings.stages), "")
     suggestion = f"a config, such as {config}, or a template" if config else "a template"
     return f"; to run it on the cluster's own nodes, specify {suggestion}"
 
 
-def unknown_words(state: State, command: AddWork) -> list[str]:
+def typo_warnings(state: State, command: AddWork) -> list[str]:
     """Return warnings about likely typos in a work item: an unknown config, or a work type that resembles a stage."""
     configs = state.configs()
     if command.config in configs:
@@ -100,13 +100,13 @@ def unknown_words(state: State, command: AddWork) -> list[str]:
     return []
 
 
-def inputs_of(command: AddWork) -> list[str]:
+def input_names(command: AddWork) -> list[str]:
     """Return the names of a work item's inputs, including those that other items produce."""
     takes = command.takes if isinstance(command, AddWork2) else ()
     return [*(source.name for source in command.inputs), *(source.name for source in takes)]
 
 
-def unplayed(state: State, name: str, params: Mapping[str, str]) -> str:
+def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]) -> str:
     """Explain why a template's program does not support the `engine` in `params`, and list the templates that do.
 
     Return "" if the engine is supported.
@@ -114,8 +114,8 @@ def unplayed(state: State, name: str, params: Mapping[str, str]) -> str:
     template = state.template(name)
     if template is None:
         return ""
-    reason = engine_modes.unplayed(
-        template.argv, params.get("engine", ""), lambda engine: players_of(state, engine, name)
+    reason = engine_modes.unsupported_engine_error(
+        template.argv, params.get("engine", ""), lambda engine: templates_for_engine(state, engine, name)
     )
     return f"template {name!r}: {reason}" if reason else ""
 
@@ -132,22 +132,22 @@ def stage_problem(state: State, config: GameConfig) -> str:
                 return (
                     f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
                 )
-            if reason := unplayed(state, stage.template, params):
+            if reason := unsupported_engine_reason(state, stage.template, params):
                 return f"{kind}: {reason}"
     return ""
 
 
-def players_of(state: State, engine: str, template: str) -> list[str]:
+def templates_for_engine(state: State, engine: str, template: str) -> list[str]:
     """Return the templates that support an engine, best first. If any share a project with `template`, return only
     those.
     """
     ranked = [
         (engine_modes.rank(program), name)
         for name, candidate in state.templates().items()
-        if (program := engine_modes.program_of(candidate.argv)) is not None and engine in program.engines
+        if (program := engine_modes.find_program(candidate.argv)) is not None and engine in program.engines
     ]
     names = [name for _, name in sorted(ranked)]
-    return [name for name in names if _related(state, name, template)] or names
+    return [name for name in names if _same_project(state, name, template)] or names
 
 
 def _as_stage(state: State, command: AddWork, stage: Stage) -> AddWork:
@@ -157,13 +157,13 @@ def _as_stage(state: State, command: AddWork, stage: Stage) -> AddWork:
     """
     template = state.template(stage.template)
     params = renamed(template, command.params)
-    program = engine_modes.program_of(template.argv) if template is not None else None
+    program = engine_modes.find_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
     if engine and program is not None and program.word(engine) is None:
-        for name in players_of(state, engine_modes.name_of(engine), stage.template)[:1]:
-            if _related(state, name, stage.template):
-                return with_files(state, replace(command, template=name, params=params))
-    return with_files(state, replace(command, template=stage.template, params={**stage.params, **params}))
+        for name in templates_for_engine(state, engine_modes.canonical_name(engine), stage.template)[:1]:
+            if _same_project(state, name, stage.template):
+                return with_default_inputs(state, replace(command, template=name, params=params))
+    return with_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
 
 
 def _with_template(state: State, command: AddWork, name: str, defaults: Mapping[str, str]) -> AddWork:
@@ -195,19 +195,19 @@ def _needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
     same_type_stage = stages.get(command.work_type)
     return (
         same_type_stage.needs
-        if same_type_stage is not None and _related(state, same_type_stage.template, command.template)
+        if same_type_stage is not None and _same_project(state, same_type_stage.template, command.template)
         else None
     )
 
 
-def _related(state: State, a: str, b: str) -> bool:
+def _same_project(state: State, a: str, b: str) -> bool:
     """Return whether two templates run programs from the same project, which can read each other's files."""
     first, second = state.template(a), state.template(b)
     sources = {template.tree or template.project for template in (first, second) if template is not None}
     return first is not None and second is not None and len(sources) == 1 and "" not in sources
 
 
-def with_files(state: State, command: AddWork) -> AddWork:
+def with_default_inputs(state: State, command: AddWork) -> AddWork:
     """Add the config's champion and heuristic weights as inputs, if the program reads them and the item omits them.
 
     If the config's first model is still being created, the work item waits for that model.
@@ -216,17 +216,17 @@ def with_files(state: State, command: AddWork) -> AddWork:
     if template is None:
         return command
     template_params = templates.parameters(template)
-    if engine_modes.weighing(template.argv, {**template.defaults, **command.params}):
+    if engine_modes.weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
-    wanted = template_params.difference(command.params, template.defaults, inputs_of(command))
+    wanted = template_params.difference(command.params, template.defaults, input_names(command))
     existing = state.work.get(command.work)
-    if "model" in wanted and (producer := _maker_of_first_model(state, command.config, existing)):
+    if "model" in wanted and (producer := _first_model_producer(state, command.config, existing)):
         wanted.remove("model")
-        command = taking(command, Take("model", producer, "model"))
+        command = with_upstream_inputs(command, Take("model", producer, "model"))
     existing_inputs = {source.name: source.digest for source in existing.spec.inputs} if existing else None
     added_inputs = [
         Input(name, digest)
-        for name, current_digest in FILES.items()
+        for name, current_digest in DEFAULT_INPUTS.items()
         if name in wanted
         and (
             digest := current_digest(state, command.config)
@@ -237,7 +237,7 @@ def with_files(state: State, command: AddWork) -> AddWork:
     return replace(command, inputs=(*command.inputs, *added_inputs)) if added_inputs else command
 
 
-def _maker_of_first_model(state: State, config: str, old: Work | None) -> str:
+def _first_model_producer(state: State, config: str, old: Work | None) -> str:
     """Return the name of the work item that produces the first model for an item, or "" if a champion exists.
 
     For a resubmitted item (`old`), return the producer that was chosen when it was first queued.

@@ -7,7 +7,7 @@ from itertools import chain
 
 from msgspec import structs
 
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -20,8 +20,8 @@ from statemachine.work import availability
 RETRY_AFTER_MS = 600_000
 
 #: An artifact is lost if all nodes that store it have been unreachable for this long, which allows for a restart.
-GIVE_UP_AFTER_MS = 1_800_000
-STRANDED = "no node has one of its input files any more"
+LOST_AFTER_MS = 1_800_000
+LOST_INPUT_REASON = "no node has one of its input files any more"
 
 
 def is_lost(state: State, digest: str) -> bool:
@@ -33,7 +33,7 @@ def is_lost(state: State, digest: str) -> bool:
     if artifact is None:
         return False
     holders = [state.peers.get(holder) for holder in artifact.holders]
-    since = state.now_ms - GIVE_UP_AFTER_MS
+    since = state.now_ms - LOST_AFTER_MS
     return all(
         peer is not None and peer.status not in availability.REACHABLE and peer.heard_at_ms <= since for peer in holders
     )
@@ -44,7 +44,7 @@ def is_available(state: State, digest: str) -> bool:
     return digest in state.artifacts and not is_lost(state, digest)
 
 
-def stranded(state: State, item: Work) -> bool:
+def has_lost_input(state: State, item: Work) -> bool:
     """Return whether a pending work item needs an input file that is lost."""
     return item.status is WorkStatus.PENDING and _any_lost(state, item.reads)
 
@@ -66,13 +66,16 @@ def models_read(state: State, key: str, wanted: Callable[[State, str], bool]) ->
     return {digest for _, digest in entries if digest in state.index.readers and wanted(state, digest)}
 
 
-def waited_for(state: State, item: Work) -> list[Work]:
+def transitive_dependencies(state: State, item: Work) -> list[Work]:
     """Return the direct and transitive dependencies of a work item."""
     dependencies = [dependency for name in item.spec.depends_on if (dependency := state.work.get(name)) is not None]
-    return [*dependencies, *(indirect for dependency in dependencies for indirect in waited_for(state, dependency))]
+    return [
+        *dependencies,
+        *(indirect for dependency in dependencies for indirect in transitive_dependencies(state, dependency)),
+    ]
 
 
-def failed_before(state: State, item: Work) -> str:
+def dependency_failure(state: State, item: Work) -> str:
     """Describe the first dependency of a pending work item that ended without a result. Return "" if there is none."""
     for name in item.spec.depends_on if item.status is WorkStatus.PENDING else ():
         dependency = state.work.get(name)
@@ -81,7 +84,7 @@ def failed_before(state: State, item: Work) -> str:
     return ""
 
 
-def numbered(state: State, stem: str, more: int = 1, end: str = "") -> tuple[list[Work], list[str]]:
+def numbered_items(state: State, stem: str, more: int = 1, end: str = "") -> tuple[list[Work], list[str]]:
     """Return the existing work items named `{stem}-{number}{end}`, from number 0, and the next `more` names."""
     items: list[Work] = []
     while (item := state.work.get(f"{stem}-{len(items)}{end}")) is not None:
@@ -96,8 +99,8 @@ def next_name(state: State, stem: str) -> str | None:
     of a failure. An item that was cancelled because of a lost input is replaced immediately, since the next item reads
     available files.
     """
-    items, (name,) = numbered(state, stem)
-    if items and items[-1].status is WorkStatus.CANCELLED and items[-1].reason == STRANDED:
+    items, (name,) = numbered_items(state, stem)
+    if items and items[-1].status is WorkStatus.CANCELLED and items[-1].reason == LOST_INPUT_REASON:
         return name
     if items and (items[-1].status in OPEN_WORK or state.now_ms < again_at_ms(state, items[-1])):
         return None
@@ -142,7 +145,7 @@ def work_item(
         config=config,
         priority=stage.priority,
         template=stage.template,
-        params={**stage.params, "seed": str(seed_of(name)), **(params or {})},
+        params={**stage.params, "seed": str(seed_for_work(name)), **(params or {})},
         inputs=inputs,
         needs=stage.needs,
         max_attempts=stage.max_attempts,
@@ -150,10 +153,10 @@ def work_item(
         unique=unique,
         gauntlet=gauntlet,
     )
-    return taking(item, Take("data", data_of)) if data_of else item
+    return with_upstream_inputs(item, Take("data", data_of)) if data_of else item
 
 
-def taking(command: AddWork, *takes: Take) -> AddWork2:
+def with_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:
     """Return the work item with additional inputs that other items produce, and with dependencies on those items."""
     existing_takes = command.takes if isinstance(command, AddWork2) else ()
     depends_on = tuple(dict.fromkeys((*command.depends_on, *(take.work for take in takes))))

@@ -23,18 +23,18 @@ import psutil
 
 from executors.backoff import Backoff
 from executors.process.control import SHIM_VARIABLE
-from ringrift_cluster.config.node_settings import names_of_variables
+from ringrift_cluster.config.node_settings import setting_variable_names
 
 #: File that identifies a demo data directory. `--fresh` only deletes a directory that contains this file.
 MARKER = "cluster.json"
 #: Each node uses one port for HTTP and one for Raft.
 PORTS_PER_NODE = 2
 #: Environment variables that identify shim and workload processes.
-_MARKS = (SHIM_VARIABLE, "RINGRIFT_JOB_DIR")
+_JOB_VARIABLES = (SHIM_VARIABLE, "RINGRIFT_JOB_DIR")
 #: Delay before a node that exited is restarted.
 BACKOFF = Backoff(0.5, 8.0)
 #: The restart backoff is reset if a node ran for longer than this before it exited.
-SETTLED_S = 20.0
+STABLE_UPTIME_S = 20.0
 
 
 class DemoError(Exception):
@@ -73,7 +73,7 @@ class _Node:
     name: str
     process: subprocess.Popen[bytes] | None = None
     started_s: float = 0.0
-    deaths_in_row: int = 0
+    consecutive_exits: int = 0
     next_start_s: float = 0.0
 
 
@@ -102,9 +102,9 @@ class NodeProcesses:
                 if exit_code is None:
                     continue
                 uptime_s = now - node.started_s
-                node.deaths_in_row = 1 if uptime_s > SETTLED_S else node.deaths_in_row + 1
+                node.consecutive_exits = 1 if uptime_s > STABLE_UPTIME_S else node.consecutive_exits + 1
                 node.process = None
-                delay_s = BACKOFF.pause_s(node.deaths_in_row)
+                delay_s = BACKOFF.pause_s(node.consecutive_exits)
                 node.next_start_s = now + delay_s
                 cause = f"signal {-exit_code}" if exit_code < 0 else f"exit code {exit_code}"
                 self.story.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")
@@ -151,7 +151,7 @@ class NodeProcesses:
                     killed.append(name)
         return killed
 
-    def end_job_processes(self, grace_s: float = 5.0, kill_timeout_s: float = 5.0) -> int:
+    def terminate_job_processes(self, grace_s: float = 5.0, kill_timeout_s: float = 5.0) -> int:
         """Terminate shims and workloads left behind by crashed nodes, and return the number of processes.
 
         Call this after the nodes have stopped. Otherwise these processes keep running until their leases expire.
@@ -177,7 +177,7 @@ class NodeProcesses:
                 if process.pid == os.getpid() or process.status() == psutil.STATUS_ZOMBIE:
                     continue
                 environment = process.environ()
-                folders = [environment[name] for name in _MARKS if environment.get(name)]
+                folders = [environment[name] for name in _JOB_VARIABLES if environment.get(name)]
                 if any(Path(folder).resolve().is_relative_to(data_dir) for folder in folders):
                     processes.append(process)
         return processes
@@ -212,7 +212,7 @@ class NodeProcesses:
 
 def _environment() -> dict[str, str]:
     """Return the current environment without node settings, which would belong to another cluster."""
-    excluded = {*names_of_variables(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
+    excluded = {*setting_variable_names(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
     return {name: value for name, value in os.environ.items() if name not in excluded}
 
 
@@ -243,11 +243,11 @@ def prepare(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
         shutil.rmtree(folder)
     if marker.exists():
         plan = DemoPlan(**json.loads(marker.read_text()))
-        _require_free(plan)
+        _wait_for_free_ports(plan)
         return plan
     if folder.exists() and any(folder.iterdir()):
         raise DemoError(f"{folder} contains files that do not belong to the demo; specify an empty --data-dir")
-    free_plan = next((p for p in _candidates(requested) if not _taken(p)), None)
+    free_plan = next((p for p in _candidate_plans(requested) if not _first_busy_port(p)), None)
     if free_plan is None:
         raise DemoError(f"no range of free ports found starting at {requested.base_port}; specify another --base-port")
     folder.mkdir(parents=True, exist_ok=True)
@@ -255,17 +255,17 @@ def prepare(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
     return free_plan
 
 
-def _candidates(requested: DemoPlan) -> Iterator[DemoPlan]:
+def _candidate_plans(requested: DemoPlan) -> Iterator[DemoPlan]:
     for step in range(20):
         base = requested.base_port + 100 * step
         if base < 65_000:
             yield DemoPlan(base, requested.voters, requested.followers)
 
 
-def _require_free(plan: DemoPlan) -> None:
+def _wait_for_free_ports(plan: DemoPlan) -> None:
     """Wait up to 10 seconds for a previous run to release the plan's ports, which a resumed cluster must reuse."""
     deadline = time.monotonic() + 10.0
-    while busy_port := _taken(plan):
+    while busy_port := _first_busy_port(plan):
         if time.monotonic() > deadline:
             raise DemoError(
                 f"port {busy_port} is in use, possibly by this demo running in another terminal; stop that process, "
@@ -274,7 +274,7 @@ def _require_free(plan: DemoPlan) -> None:
         time.sleep(0.2)  # Poll, because there is no notification when a port is released.
 
 
-def _taken(plan: DemoPlan) -> int:
+def _first_busy_port(plan: DemoPlan) -> int:
     """Return the first port of the plan that is in use, or 0 if all ports are free."""
     for port in range(plan.base_port, plan.base_port + PORTS_PER_NODE * len(plan.names)):
         with socket.socket() as probe:

@@ -21,22 +21,22 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
 from ringrift_cluster.demo.cluster import MARKER, DemoError, DemoPlan, NodeProcesses, prepare
-from ringrift_cluster.demo.view import ClusterObserver, Rate, Snapshot, screen
+from ringrift_cluster.demo.view import ClusterObserver, GameRate, Snapshot, render_screen
 from statemachine.errors import Code, Rejected
 from statemachine.replica import ReplicaError
 
 #: Maximum time for the cluster to elect a leader after it is started.
-START_S = 60.0
-PROPOSE_S = 5.0
-LOOK_EVERY_S = 1.0
+STARTUP_TIMEOUT_S = 60.0
+PROPOSE_TIMEOUT_S = 5.0
+POLL_INTERVAL_S = 1.0
 #: Maximum time to wait for the final ratings after the promotion goal is reached.
-SETTLE_S = 45.0
-NO_TORCH = (
+FINAL_RATING_TIMEOUT_S = 45.0
+MISSING_TORCH_MESSAGE = (
     "the demo workloads require torch, which is not installed; run pip install 'ringrift-cluster[demo]'"
     " (or, in a source checkout, make demo)"
 )
 #: Nodes, models and ratings change slowly, so they are fetched only once in this many polls.
-SLOW_EVERY = 4
+POLLS_PER_FULL_REFRESH = 4
 
 
 @dataclass(frozen=True)
@@ -54,10 +54,10 @@ class DemoOptions:
 
 
 @dataclass
-class _RunSoFar:
+class _RunProgress:
     """The start time of this run and the promotions observed since then."""
 
-    began_s: float = 0.0
+    started_s: float = 0.0
     promotions_before: int | None = None
     promotion_times_s: list[float] = field(default_factory=list)
 
@@ -66,14 +66,14 @@ class _RunSoFar:
             self.promotions_before = snapshot.promotions
         new_promotions = snapshot.promotions - self.promotions_before
         while len(self.promotion_times_s) < new_promotions:
-            self.promotion_times_s.append(snapshot.at_s - self.began_s)
+            self.promotion_times_s.append(snapshot.at_s - self.started_s)
 
 
 def main(options: DemoOptions) -> int:
     """Run the demo until the promotion goal, the time limit or Ctrl-C, and return the exit code."""
     console = Console()
     if importlib.util.find_spec("torch") is None:
-        sys.stderr.write(f"ringrift-node demo: {NO_TORCH}\n")
+        sys.stderr.write(f"ringrift-node demo: {MISSING_TORCH_MESSAGE}\n")
         return 2
     requested = DemoPlan(options.base_port, options.voters, options.followers)
     resumed = not options.fresh and (options.data_dir / MARKER).exists()
@@ -101,8 +101,8 @@ class _Session:
         self._nodes = nodes
         self._console = console
         self._stop = asyncio.Event()
-        self._progress = _RunSoFar()
-        self._rate = Rate()
+        self._progress = _RunProgress()
+        self._rate = GameRate()
         self._snapshot = Snapshot()
 
     async def run(self) -> int:
@@ -110,9 +110,11 @@ class _Session:
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(signal_number, self._stop.set)
         plan = self._nodes.plan
-        self._say(f"starting the cluster (voters: {plan.voters}, followers: {plan.followers}) in {self._nodes.folder}")
+        self._print(
+            f"starting the cluster (voters: {plan.voters}, followers: {plan.followers}) in {self._nodes.folder}"
+        )
         self._nodes.start()
-        self._progress.began_s = loop.time()
+        self._progress.started_s = loop.time()
         reason = ""
         try:
             async with httpx.AsyncClient(timeout=5.0, trust_env=False) as http:
@@ -120,23 +122,23 @@ class _Session:
                 await self._wait_for_leader()
                 await self._bootstrap(http)
                 api = plan.url(plan.names[0])
-                self._say(f"open the dashboard at {api} or run: ringrift-node status")
+                self._print(f"open the dashboard at {api} or run: ringrift-node status")
                 if other_cluster_note := why_elsewhere():
-                    self._say(other_cluster_note)
+                    self._print(other_cluster_note)
                 if api != DEFAULT_API or own_cluster():
-                    self._say(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
+                    self._print(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
                 reason = await self._watch()
         except DemoError as error:
             reason = str(error)
         finally:
-            elapsed = loop.time() - self._progress.began_s
-            self._say("stopping: jobs first, then followers, then voters")
+            elapsed = loop.time() - self._progress.started_s
+            self._print("stopping: jobs first, then followers, then voters")
             killed = await asyncio.to_thread(self._nodes.stop)
             if killed:
-                self._say(f"killed nodes that did not stop in time: {', '.join(killed)}")
-            orphan_count = await asyncio.to_thread(self._nodes.end_job_processes)
+                self._print(f"killed nodes that did not stop in time: {', '.join(killed)}")
+            orphan_count = await asyncio.to_thread(self._nodes.terminate_job_processes)
             if orphan_count:
-                self._say(f"terminated job processes left behind by crashed nodes: {orphan_count}")
+                self._print(f"terminated job processes left behind by crashed nodes: {orphan_count}")
         self._console.print(
             view.summary(self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.story),
             highlight=False,
@@ -144,18 +146,18 @@ class _Session:
         )
         path = view.chart(self._snapshot, self._nodes.folder)
         if path is not None:
-            self._say(f"Elo chart: {path}")
+            self._print(f"Elo chart: {path}")
         if reason:
             sys.stderr.write(f"ringrift-node demo: {reason}\n")
             return 1
         return 0
 
-    def _say(self, message: str) -> None:
+    def _print(self, message: str) -> None:
         self._console.print(message, highlight=False, soft_wrap=True)
 
     async def _wait_for_leader(self) -> None:
         loop = asyncio.get_running_loop()
-        while loop.time() - self._progress.began_s < START_S:
+        while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S:
             self._nodes.restart_dead()
             snapshot = await self._observer.poll(self._snapshot, everything=True)
             if snapshot and snapshot.status["leader_id"] and snapshot.status["ready"]:
@@ -166,7 +168,7 @@ class _Session:
                 raise DemoError("interrupted before the cluster elected a leader")
         first_node = self._nodes.plan.names[0]
         log_excerpt = f"last lines of {self._nodes.log_file(first_node)}:\n{self._nodes.log_tail(first_node)}"
-        raise DemoError(f"no leader was elected within {START_S:g} s; {log_excerpt}")
+        raise DemoError(f"no leader was elected within {STARTUP_TIMEOUT_S:g} s; {log_excerpt}")
 
     async def _bootstrap(self, http: httpx.AsyncClient) -> None:
         """Apply the demo's cluster settings, leaving existing settings unchanged."""
@@ -174,9 +176,9 @@ class _Session:
         voters = VoterConnection({name: plan.url(name) for name in plan.names[: plan.voters]}, http)
         commands = settings_profiles.commands(settings_profiles.Profile.DEMO)
         last_error = "startup timed out or was interrupted before the first attempt"
-        while loop.time() - self._progress.began_s < START_S and not self._stop.is_set():
+        while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S and not self._stop.is_set():
             try:
-                results = (await voters.propose(commands, PROPOSE_S)).results
+                results = (await voters.propose(commands, PROPOSE_TIMEOUT_S)).results
             except ReplicaError as error:
                 last_error = str(error)
             else:
@@ -196,9 +198,11 @@ class _Session:
         with self._live() as live:
             while not self._stop.is_set():
                 self._nodes.restart_dead()
-                snapshot = await self._observer.poll(self._snapshot, everything=poll_count % SLOW_EVERY == 0)
+                snapshot = await self._observer.poll(
+                    self._snapshot, everything=poll_count % POLLS_PER_FULL_REFRESH == 0
+                )
                 poll_count += 1
-                elapsed = loop.time() - self._progress.began_s
+                elapsed = loop.time() - self._progress.started_s
                 if snapshot is not None:
                     self._snapshot = snapshot
                     self._progress.take(snapshot)
@@ -206,7 +210,7 @@ class _Session:
                 self._show(live, elapsed, poll_count)
                 promotions = len(self._progress.promotion_times_s)
                 if options.until_promotions is not None and promotions >= options.until_promotions:
-                    await self._settle()
+                    await self._wait_for_final_rating()
                     return ""
                 if options.minutes is not None and elapsed > options.minutes * 60:
                     if options.until_promotions is None:
@@ -215,17 +219,17 @@ class _Session:
                         f"time limit of {options.minutes:g} min reached after "
                         f"{promotions} of {options.until_promotions} promotions"
                     )
-                await self._pause(LOOK_EVERY_S)
+                await self._pause(POLL_INTERVAL_S)
         if options.until_promotions is not None:
             return f"stopped after {len(self._progress.promotion_times_s)} of {options.until_promotions} promotions"
         return ""
 
-    async def _settle(self) -> None:
+    async def _wait_for_final_rating(self) -> None:
         """Wait for the newest champion to be rated so that the summary can show its Elo rating."""
-        self._say("promotion goal reached; waiting for the newest champion to be rated")
+        self._print("promotion goal reached; waiting for the newest champion to be rated")
         loop = asyncio.get_running_loop()
         started_s = loop.time()
-        deadline = started_s + SETTLE_S
+        deadline = started_s + FINAL_RATING_TIMEOUT_S
         while loop.time() < deadline and not self._stop.is_set():
             self._nodes.restart_dead()
             snapshot = await self._observer.poll(self._snapshot, everything=True)
@@ -233,9 +237,9 @@ class _Session:
                 self._snapshot = snapshot
                 pending_evaluations = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
                 is_rating = any(j["work"].startswith("rating-") for j in snapshot.jobs)
-                if loop.time() - started_s > 4 * LOOK_EVERY_S and not is_rating and not pending_evaluations:
+                if loop.time() - started_s > 4 * POLL_INTERVAL_S and not is_rating and not pending_evaluations:
                     return
-            await self._pause(LOOK_EVERY_S)
+            await self._pause(POLL_INTERVAL_S)
 
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -253,12 +257,12 @@ class _Session:
         snapshot = self._snapshot
         if live is not None:
             pids = {name: self._nodes.pid(name) for name in self._nodes.plan.names}
-            live.update(screen(snapshot, self._rate.per_second, elapsed, self._nodes.story, pids), refresh=True)
+            live.update(render_screen(snapshot, self._rate.per_second, elapsed, self._nodes.story, pids), refresh=True)
         elif poll_count % 10 == 1:
             status = snapshot.status
-            self._say(
+            self._print(
                 f"{elapsed:6.0f} s  leader {status.get('leader_id')}  term {status.get('term')}  "
-                f"games {snapshot.counted_games + snapshot.games_in_play:,} ({self._rate.per_second:.1f}/s)  "
+                f"games {snapshot.counted_games + snapshot.running_job_games:,} ({self._rate.per_second:.1f}/s)  "
                 f"promotions {snapshot.promotions}  running "
                 + (", ".join(f"{j['work_type']} {j['config']}" for j in snapshot.jobs) or "nothing")
             )

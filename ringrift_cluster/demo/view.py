@@ -43,7 +43,7 @@ class Snapshot:
         return sum(t["games"] for t in self.status.get("totals", {}).values())
 
     @property
-    def games_in_play(self) -> int:
+    def running_job_games(self) -> int:
         """Number of games finished so far by self-play jobs that are still running."""
         return sum(j["counts"].get("games", 0) for j in self.jobs if j["work_type"] == "selfplay")
 
@@ -63,13 +63,13 @@ class ClusterObserver:
         for _ in range(len(self._urls)):
             url = self._urls[0]
             try:
-                return await self._look(url, previous, everything)
+                return await self._fetch_snapshot(url, previous, everything)
             except (httpx.HTTPError, KeyError, ValueError):
                 # The node is down or still catching up, so try the next node.
                 self._urls.append(self._urls.pop(0))
         return None
 
-    async def _look(self, url: str, previous: Snapshot, everything: bool) -> Snapshot:
+    async def _fetch_snapshot(self, url: str, previous: Snapshot, everything: bool) -> Snapshot:
         status, jobs = await asyncio.gather(self._get(f"{url}/status"), self._get(f"{url}/jobs?limit=100"))
         peers, models, rankings = previous.peers, previous.models, previous.rankings
         if everything or not peers:
@@ -88,10 +88,10 @@ class ClusterObserver:
         return body
 
 
-CHART = "elo.png"
+CHART_FILENAME = "elo.png"
 
 
-def gains(snapshot: Snapshot) -> dict[str, tuple[float, float]]:
+def untrained_and_champion_ratings(snapshot: Snapshot) -> dict[str, tuple[float, float]]:
     """Return the ratings of the untrained model and the champion for each game config in which both are rated."""
     ratings = {}
     for config, rankings in snapshot.rankings.items():
@@ -115,7 +115,7 @@ def summary(
             f"  {config:<14} games {totals['games']:>7,}  training jobs {totals['training_jobs']:>3}  "
             f"evaluation games {totals['evaluation_games']:>6,}  promotions {totals['promotions']}"
         )
-    for config, (untrained_elo, champion_elo) in sorted(gains(snapshot).items()):
+    for config, (untrained_elo, champion_elo) in sorted(untrained_and_champion_ratings(snapshot).items()):
         lines.append(
             f"  {config:<14} untrained {untrained_elo:.0f} Elo, champion {champion_elo:.0f} Elo "
             f"({champion_elo - untrained_elo:+.0f})"
@@ -159,7 +159,7 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
         axes.legend(loc="best")
     axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     axes.grid(alpha=0.25)
-    path = folder / CHART
+    path = folder / CHART_FILENAME
     figure.tight_layout()
     figure.savefig(path, dpi=120)
     pyplot.close(figure)
@@ -190,37 +190,41 @@ def _draw(axes: object, config: str, rated_models: list[Json]) -> None:
 #: Length of the window over which the rate of games per second is averaged.
 RATE_WINDOW_S = 30.0
 #: Number of ratings shown for each game config.
-TOP = 4
+MAX_RATINGS_SHOWN = 4
 
 
-class Rate:
+class GameRate:
     """Computes games per second from cumulative counts. The rate is never negative, even if a job restarts."""
 
     def __init__(self) -> None:
-        self._seen: deque[tuple[float, int]] = deque()
+        self._samples: deque[tuple[float, int]] = deque()
 
     def add(self, snapshot: Snapshot) -> None:
-        games = snapshot.counted_games + snapshot.games_in_play
-        max_games = max((g for _, g in self._seen), default=0)
-        self._seen.append((snapshot.at_s, max(games, max_games)))
-        while snapshot.at_s - self._seen[0][0] > RATE_WINDOW_S:
-            self._seen.popleft()
+        games = snapshot.counted_games + snapshot.running_job_games
+        max_games = max((g for _, g in self._samples), default=0)
+        self._samples.append((snapshot.at_s, max(games, max_games)))
+        while snapshot.at_s - self._samples[0][0] > RATE_WINDOW_S:
+            self._samples.popleft()
 
     @property
     def per_second(self) -> float:
-        if len(self._seen) < 2:
+        if len(self._samples) < 2:
             return 0.0
-        (t0, g0), (t1, g1) = self._seen[0], self._seen[-1]
+        (t0, g0), (t1, g1) = self._samples[0], self._samples[-1]
         return (g1 - g0) / (t1 - t0) if t1 > t0 else 0.0
 
 
-def screen(
+def render_screen(
     snapshot: Snapshot, rate: float, elapsed_s: float, restart_messages: Sequence[str], pids: dict[str, int | None]
 ) -> Group:
     """Render the complete terminal view."""
-    parts: list[RenderableType] = [_headline(snapshot, rate, elapsed_s), _nodes(snapshot, pids), _running(snapshot)]
+    parts: list[RenderableType] = [
+        _headline(snapshot, rate, elapsed_s),
+        _nodes_panel(snapshot, pids),
+        _running_jobs_panel(snapshot),
+    ]
     if snapshot.rankings:
-        parts.append(_ratings(snapshot))
+        parts.append(_ratings_panel(snapshot))
     parts.append(_footer(snapshot, restart_messages))
     return Group(*parts)
 
@@ -238,7 +242,7 @@ def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableTy
     lines.append("queue  ", style="dim")
     lines.append("   ".join(f"{name} {count}" for name, count in queue.items()) or "empty")
     lines.append("\ngames  ", style="dim")
-    lines.append(f"{snapshot.counted_games + snapshot.games_in_play:,}   {rate:.1f} per second   promotions ")
+    lines.append(f"{snapshot.counted_games + snapshot.running_job_games:,}   {rate:.1f} per second   promotions ")
     lines.append(str(snapshot.promotions), style="bold magenta")
     lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
     if status.get("stalled"):
@@ -246,7 +250,7 @@ def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableTy
     return Panel(lines, title="ringrift-cluster", subtitle=f"from {snapshot.source}")
 
 
-def _nodes(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
+def _nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("node", "role", "state", "slots", "pid", "address"):
         table.add_column(name, style="cyan" if name == "node" else "")
@@ -263,7 +267,7 @@ def _nodes(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
     return Panel(table, title="nodes")
 
 
-def _running(snapshot: Snapshot) -> RenderableType:
+def _running_jobs_panel(snapshot: Snapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("job", "node", "state", "progress", ""):
         table.add_column(name, no_wrap=True)
@@ -282,12 +286,12 @@ def _progress(job: Json) -> tuple[int, int, str]:
     return 0, 0, ""
 
 
-def _ratings(snapshot: Snapshot) -> RenderableType:
+def _ratings_panel(snapshot: Snapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("config", "participant", "Elo", "+-", "games", "status"):
         table.add_column(name, justify="right" if name in ("Elo", "+-", "games") else "left")
     for config, rows in snapshot.rankings.items():
-        for n, row in enumerate(rows[:TOP]):
+        for n, row in enumerate(rows[:MAX_RATINGS_SHOWN]):
             generation = f"generation {row['generation']}" if row["generation"] >= 0 else row["participant"]
             style = {"champion": "bold green", "baseline": "dim"}.get(row["status"], "")
             cells = (f"{row['elo']:.0f}", f"{row['stderr']:.0f}", str(row["games"]), row["status"])

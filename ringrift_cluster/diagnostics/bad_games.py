@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ringrift_cluster.controllers.work_items import numbered
+from ringrift_cluster.controllers.work_items import numbered_items
 from statemachine.artifacts.removals import training_chain
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
@@ -12,7 +12,7 @@ from statemachine.state import State
 from statemachine.work.window import inputs_of
 
 #: An error that mentions more files than this is assumed to be echoing the command's arguments.
-MAX_NAMED = 3
+MAX_LISTED_FILES = 3
 #: Matches the name of an input file without its extension, or the SHA-256 digest of an artifact.
 _FILE = re.compile(r"games-[0-9]{4,}|[0-9a-f]{64}")
 
@@ -23,7 +23,7 @@ def failed_training(state: State, key: str) -> Work | None:
     Return None if there is no such item, or if one of its input files has since been removed.
     """
     totals = state.totals.get(key)
-    training_items, _ = numbered(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
+    training_items, _ = numbered_items(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
     # The newest training item may be a retry that is still running, so also check its predecessor.
     for training in reversed(training_items[-2:]):
         chain = training_chain(state, training)
@@ -46,19 +46,21 @@ def advice(state: State, failed: Work) -> str:
     mentioned = set(_FILE.findall(failed.reason))
     suspects = [artifact for name, artifact in games.items() if name in mentioned or artifact.digest in mentioned]
     evidence = "the error mentions"
-    if not 0 < len(suspects) <= MAX_NAMED:
+    if not 0 < len(suspects) <= MAX_LISTED_FILES:
         since = _last_training_seq(state, key)
         suspects = [artifact for artifact in games.values() if not artifact.job and artifact.seq > since]
         evidence = "no training job has succeeded since the import of"
     if not suspects:
         return ""
-    shown = suspects[:MAX_NAMED]
+    shown = suspects[:MAX_LISTED_FILES]
     more = f" and {len(suspects) - len(shown)} more in `games list`" if len(suspects) > len(shown) else ""
     command = f"ringrift-node games remove {key} {' '.join(artifact.digest[:12] for artifact in shown)}"
-    return f"{evidence} {', '.join(map(_title, shown))}{more}; if these games caused the failure, run `{command}`"
+    return (
+        f"{evidence} {', '.join(map(_describe_file, shown))}{more}; if these games caused the failure, run `{command}`"
+    )
 
 
-def _title(artifact: Artifact) -> str:
+def _describe_file(artifact: Artifact) -> str:
     return f"{artifact.digest[:12]} ({artifact.name!r})" if artifact.name else artifact.digest[:12]
 
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.diagnostics.why import Reasons, at_best
+from ringrift_cluster.diagnostics.why import Reasons, as_healthy
 from ringrift_cluster.protocol.schedule import RankedNode
-from ringrift_cluster.scheduler.node_cache import nodes_of
-from ringrift_cluster.scheduler.node_selection import NodeOffer, demand_of, is_loaded, place_of
-from ringrift_cluster.scheduler.training_placement import TrainingDemand, look_for_training
+from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_selection import NodeOffer, demand_of, is_loaded, rank_node
+from ringrift_cluster.scheduler.training_placement import ReservationDemand, reservation_offer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import WHOLE_GPU_TYPES
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 
 def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
@@ -22,26 +22,26 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
     settings = state.config(config)
     stage = settings.stages.get(work_type) if settings is not None else None
     template = stage.template if stage is not None else ""
-    lacked = lacked_of(state, template, config)
+    lacked = programs_missing_on_nodes(state, template, config)
     is_training = work_type in WHOLE_GPU_TYPES
     needs = state.needs_of(stage) if stage is not None else Needs(gpus=int(is_training))
-    nodes = nodes_of(state)
+    nodes = node_cache_for(state)
     nodes.refresh(state, everywhere=True)
     reasons = Reasons(state)
 
     def look(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
-            return look_for_training(state, TrainingDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
+            return reservation_offer(state, ReservationDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
         return nodes.for_work.look(state, demand_of(state, work_type, config, needs, template), peer, jobs)
 
     ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
         current_offer = look(peer, jobs)
-        offer = current_offer or look(at_best(peer), ())
+        offer = current_offer or look(as_healthy(peer), ())
         if offer is None:
             continue
-        sort_key = place_of(state, peer, jobs, offer)
+        sort_key = rank_node(state, peer, jobs, offer)
         gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
         ranked_node = RankedNode(
             node=peer.peer,
@@ -53,7 +53,7 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
             free_slots=-sort_key[1],
             failures=sort_key[2],
             waits_for=len(offer.jobs),
-            obstacle="" if current_offer else reasons.of_room(peer, work_type, needs, lacked).detail,
+            obstacle="" if current_offer else reasons.explain_capacity(peer, work_type, needs, lacked).detail,
         )
         ranking.append((current_offer is None, sort_key, ranked_node))
     return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

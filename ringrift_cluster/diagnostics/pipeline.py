@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.experiments.branches import misfit
+from ringrift_cluster.controllers.experiments.branches import settings_conflict
 from ringrift_cluster.controllers.training.promotion import open_tests, untested_candidates
 from ringrift_cluster.controllers.training.validation import may_be_first
-from ringrift_cluster.controllers.work_items import again_at_ms, numbered
+from ringrift_cluster.controllers.work_items import again_at_ms, numbered_items
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import failing_selfplay
@@ -14,8 +14,8 @@ from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import games_of
-from statemachine.work.window import learnt_from
+from statemachine.tallies import total_games
+from statemachine.work.window import totals_with_shared_games
 
 
 def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
@@ -24,15 +24,15 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
         return f"the cluster is paused: {state.cluster.pause_reason or 'by an operator'}"
     if not config.enabled:
         branch, game = state.branches.get(key), state.index.game_of(key)
-        return (misfit(state, branch) if branch is not None else "") or f"config/{game} is not enabled"
+        return (settings_conflict(state, branch) if branch is not None else "") or f"config/{game} is not enabled"
     if name == "initial":
         if any(may_be_first(state, key, digest) for digest in queries.candidates(state, key)):
             opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
             return f"the initial model exists and is checked against {opponent} before it is used"
-        return _made_again(state, key, name) or "the leader will queue this stage shortly"
+        return _retry_message(state, key, name) or "the leader will queue this stage shortly"
     if name == "evaluation":
         return _idle_evaluation(state, key)
-    totals = learnt_from(state, key)
+    totals = totals_with_shared_games(state, key)
     new_games = totals.new_games if totals else 0
     if name == "selfplay":
         if not queries.champion(state, key):
@@ -64,23 +64,23 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
         return "waiting for the first model"
     if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
-    return _made_again(state, key, name) or "the leader will queue this stage shortly"
+    return _retry_message(state, key, name) or "the leader will queue this stage shortly"
 
 
 def _idle_evaluation(state: State, key: str) -> str:
     running = open_tests(state, key, GauntletStatus.RUNNING)
     if running:
-        games = games_of(running[0].tally)
+        games = total_games(running[0].tally)
         return f"{running[0].spec.gauntlet} has played {games} game{'s' * (games != 1)}; more will be queued shortly"
     return "candidate models are awaiting evaluation" if queries.candidates(state, key) else "waiting for a candidate"
 
 
-def _made_again(state: State, key: str, name: str) -> str:
+def _retry_message(state: State, key: str, name: str) -> str:
     """Describe the failure of a stage's last item if the item will be retried, or return an empty string."""
     totals = state.totals.get(key)
     stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{(totals.generations if totals else 0) + 1}"
     end = "" if name in ("initial", "training") else f"-{name}"
-    items, _ = numbered(state, stem, end=end)
+    items, _ = numbered_items(state, stem, end=end)
     last = items[-1] if items else None
     if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
         return ""

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics.pipeline import idle_stage
-from ringrift_cluster.scheduler.critical_path import Awaited, verdict_goes_on
+from ringrift_cluster.scheduler.critical_path import Awaited, gating_work_expected
 from ringrift_cluster.scheduler.fair_share import Urgency
-from ringrift_cluster.scheduler.node_cache import nodes_of
+from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.node_selection import demand_of
-from ringrift_cluster.scheduler.placement import Pass, next_pass
+from ringrift_cluster.scheduler.placement import SchedulingPass, plan_pass
 from statemachine import queries
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Job
@@ -30,14 +30,14 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
-MAX_ASKED = 1_000
+MAX_SAMPLE_SIZE = 1_000
 #: Maximum number of items per queue that are searched for one that is waiting only for a node.
 MAX_ITEMS = 16
 #: Maximum number of reasons listed in one message.
-MAX_NAMED = 3
+MAX_LISTED_REASONS = 3
 #: Advice for each node obstacle code whose own message does not include a remedy.
 REMEDIES = {
     "draining": "run `ringrift-node undrain {node}` to resume scheduling",
@@ -62,15 +62,15 @@ class Reasons:
         self._state = state
 
     @cached_property
-    def _next(self) -> Pass:
-        return next_pass(self._state, everywhere=True)
+    def _next(self) -> SchedulingPass:
+        return plan_pass(self._state, everywhere=True)
 
     # --- Work items -------------------------------------------------------------------------------------------------
 
-    def of_item(self, item: Work) -> Why:
+    def explain_item(self, item: Work) -> Why:
         """Explain a work item's current status."""
         if item.status is WorkStatus.PENDING:
-            return self._of_pending(item)
+            return self._explain_pending(item)
         if item.status not in LIVE_WORK:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
@@ -88,33 +88,33 @@ class Reasons:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
         if self._state.index.live_total or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
-        if self._halt() is None and not all(allocation.jobs for allocation in self._next.given.values()):
+        if self._cluster_obstacle() is None and not all(allocation.jobs for allocation in self._next.given.values()):
             return None
         first_item = queries.pending(self._state, limit=1)[0]
-        explanation = self.of_item(first_item)
+        explanation = self.explain_item(first_item)
         return (
             replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}") if explanation.reasons else None
         )
 
-    def lets_others_pass(self, item: Work) -> bool:
+    def is_behind_urgent_work(self, item: Work) -> bool:
         """Check whether a pending item is delayed only by more urgent work.
 
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
         """
         state, spec = self._state, item.spec
-        if self._halt() or self._of_itself(item):
+        if self._cluster_obstacle() or self._item_obstacle(item):
             return False
         allocation = self._next.given.get(item.work)
         if allocation is not None and not allocation.jobs:
             # The item is about to start, unless the cluster has been inactive for a long time.
             return any(usage.at_ms > state.now_ms - state.timing.alarm_after_ms for usage in state.usage.values())
         urgency = self._next.balance.place(item)
-        if verdict_goes_on(state) and urgency.first >= Awaited.TRAINING:
+        if gating_work_expected(state) and urgency.first >= Awaited.TRAINING:
             return True
         demand = demand_of(state, spec.work_type, spec.config, state.needs_of(spec), spec.template)
-        allocator = nodes_of(state).for_work
+        allocator = node_cache_for(state).for_work
         capable_nodes = [
-            peer for peer in _spread(list(state.peers.values())) if allocator.look(state, demand, peer, ())
+            peer for peer in _sample_evenly(list(state.peers.values())) if allocator.look(state, demand, peer, ())
         ]
         urgent_jobs = {
             peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency(job) < urgency]
@@ -132,22 +132,22 @@ class Reasons:
         is_selfplay = item.spec.work_type == "selfplay" and self._state.config(item.spec.config) is not None
         return urgency._replace(waits=min(urgency.waits, Awaited.TRAINING)) if is_selfplay else urgency
 
-    def _of_pending(self, item: Work) -> Why:
-        obstacle = self._halt() or self._of_itself(item)
+    def _explain_pending(self, item: Work) -> Why:
+        obstacle = self._cluster_obstacle() or self._item_obstacle(item)
         if obstacle is not None:
-            return _why(item.status, obstacle.detail, [obstacle])
+            return _build_explanation(item.status, obstacle.detail, [obstacle])
         allocation = self._next.given.get(item.work)
         if allocation is None:
-            return self._without_room(item)
+            return self._explain_unplaced(item)
         node = allocation.peer.peer
         if not allocation.jobs:
             return Why(item.status, f"the item is about to start on {node}")
         location = f"{' and '.join(allocation.gpus)} of {node}" if allocation.gpus else node
         others = f" and {len(allocation.jobs) - 1} more" if len(allocation.jobs) > 1 else ""
         text = f"the item has reserved {location} and is waiting for {allocation.jobs[0].job}{others} to finish"
-        return _why(item.status, text, [Obstacle("room_kept", text)])
+        return _build_explanation(item.status, text, [Obstacle("room_kept", text)])
 
-    def _halt(self) -> Obstacle | None:
+    def _cluster_obstacle(self) -> Obstacle | None:
         """Return the obstacle that blocks all scheduling, if there is one."""
         cluster = self._state.cluster
         if cluster.paused:
@@ -161,44 +161,49 @@ class Reasons:
             return Obstacle("placement_off", text)
         return None
 
-    def _of_itself(self, item: Work) -> Obstacle | None:
+    def _item_obstacle(self, item: Work) -> Obstacle | None:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
         obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.live)
         if obstacle is None and not item.spec.template:
-            messages = [work_defaults.left_to_workers(state, item.spec), *work_defaults.unknown_words(state, item.spec)]
+            messages = [
+                work_defaults.external_worker_note(state, item.spec),
+                *work_defaults.typo_warnings(state, item.spec),
+            ]
             return Obstacle("unclaimed", "; ".join(messages))
-        return obstacle or input_obstacle(item, partial(availability.unserved, state)) or self._exclusive(item)
+        return obstacle or input_obstacle(item, partial(availability.is_unavailable, state)) or self._exclusive(item)
 
     def _exclusive(self, item: Work) -> Obstacle | None:
-        if item.work in self._next.given or self._next.could_run(item):
+        if item.work in self._next.given or self._next.is_runnable(item):
             return None
         spec = item.spec
         scope = f"for {spec.config}" if spec.config else "without a config"
         return Obstacle("exclusive", f"another {spec.work_type} item {scope} starts first")
 
-    def _without_room(self, item: Work) -> Why:
+    def _explain_unplaced(self, item: Work) -> Why:
         """Explain why no node can accept an item that is otherwise ready to run."""
         state, needs = self._state, self._state.needs_of(item.spec)
-        lacked = lacked_of(state, item.spec.template, item.spec.config)
+        lacked = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
         if not state.peers:
             text = "no node has joined the cluster"
-            return _why(item.status, text, [Obstacle("no_peers", text)])
+            return _build_explanation(item.status, text, [Obstacle("no_peers", text)])
         temporary: list[Obstacle] = []
         permanent: list[Obstacle] = []
-        for peer in _spread(list(state.peers.values())):
-            permanent_obstacle = placement_obstacle(at_best(peer), item.spec.work_type, needs, (), state.limits, lacked)
+        for peer in _sample_evenly(list(state.peers.values())):
+            permanent_obstacle = placement_obstacle(
+                as_healthy(peer), item.spec.work_type, needs, (), state.limits, lacked
+            )
             if permanent_obstacle is None:
                 temporary.append(self._at(peer, item))
             else:
                 permanent.append(permanent_obstacle)
         absent = [Obstacle("host_absent", text) for text in _absent_hosts(state, needs)]
         if absent or temporary:
-            return _why(item.status, "no node has free capacity for the item", [*absent, *temporary])
+            return _build_explanation(item.status, "no node has free capacity for the item", [*absent, *temporary])
         text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
-        return _why(item.status, text, permanent)
+        return _build_explanation(item.status, text, permanent)
 
-    def of_room(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
+    def explain_capacity(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
@@ -206,25 +211,25 @@ class Reasons:
             "sharing", text
         )
         if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
-            return _with(obstacle, "a job on that node must finish first")
+            return _with_remedy(obstacle, "a job on that node must finish first")
         if obstacle.code == "gpu" and peer.gpu_drains:
             command = f"ringrift-node gpus undrain {name} {peer.gpu_drains[0].gpu}"
-            return _with(obstacle, f"run `{command}` to use the GPU again")
+            return _with_remedy(obstacle, f"run `{command}` to use the GPU again")
         if obstacle.code == "gpu" and any(gpu.foreign_bytes for gpu in peer.facts.gpus):
-            return _with(obstacle, "processes outside the cluster are using the node's GPUs")
-        return _with(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
+            return _with_remedy(obstacle, "processes outside the cluster are using the node's GPUs")
+        return _with_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
 
     def _at(self, peer: Peer, item: Work) -> Obstacle:
         """Explain why the next scheduling pass does not assign an item to a node."""
         state, spec, name = self._state, item.spec, peer.peer
         needs = state.needs_of(spec)
-        allocator = nodes_of(state).for_work
+        allocator = node_cache_for(state).for_work
         demand = demand_of(state, spec.work_type, spec.config, needs, spec.template)
         if allocator.look(state, demand, peer, self._jobs(name)) is None:
-            return self.of_room(peer, spec.work_type, needs, demand.lacked)
+            return self.explain_capacity(peer, spec.work_type, needs, demand.lacked)
         assignment = self._given.get(name)
         if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
-            if verdict_goes_on(state):
+            if gating_work_expected(state):
                 return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
             other_count = len(self._next.given)
             return Obstacle(
@@ -245,21 +250,21 @@ class Reasons:
 
     # --- Nodes ------------------------------------------------------------------------------------------------------
 
-    def of_node(self, peer: Peer) -> Why:
+    def explain_node(self, peer: Peer) -> Why:
         """Explain why a node is not given more work."""
         state, name = self._state, peer.peer
         obstacle = peer_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
         if obstacle is not None:
-            obstacle = _with(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
+            obstacle = _with_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
         elif not peer.facts.cpu_slots and not peer.facts.gpus:
             text = (
                 f"{name} offers no GPUs and no CPU slots; to add CPU slots, start it with `--cpu-slots N` or set"
                 " `cpu_slots = N` in its configuration file"
             )
             obstacle = Obstacle("no_offer", text)
-        obstacle = obstacle or self._halt()
+        obstacle = obstacle or self._cluster_obstacle()
         if obstacle is not None:
-            return _why(peer.status, obstacle.detail, [obstacle])
+            return _build_explanation(peer.status, obstacle.detail, [obstacle])
         assignments = self._next.given.items()
         starting_item = next(
             (work for work, allocation in assignments if allocation.peer.peer == name and not allocation.jobs), ""
@@ -270,61 +275,61 @@ class Reasons:
         activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
         if name in self._given:
             text = f"{activity} and is reserved for {self._given[name][0]}, which starts when the running jobs finish"
-            return _why(peer.status, text, [Obstacle("room_kept", text)])
+            return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._waiting())
         if not waiting:
             text = f"{activity}, and no items are pending"
-            configs = [(key, config) for key, config in _spread([*state.configs().items()]) if config.enabled]
+            configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
             idle_reasons = [
                 Obstacle("no_work", f"{key}: {idle_stage(state, key, one, 'selfplay')}") for key, one in configs
             ]
             text += "" if idle_reasons else "; run `ringrift-node pipeline` to see the next step of each config"
-            return _why(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
+            return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
         obstacles = []
         for item in waiting:
-            obstacle = self._of_itself(item) or self._at(peer, item)
+            obstacle = self._item_obstacle(item) or self._at(peer, item)
             obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
-        return _why(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
+        return _build_explanation(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
 
     def _waiting(self) -> Iterator[Work]:
         """Yield one item from each queue: the first that is waiting only for a node, or otherwise the queue's head."""
         work = self._state.work
-        for _, _, group in _spread([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
+        for _, _, group in _sample_evenly([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
             items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
-            yield next((item for item in items if self._of_itself(item) is None), items[0])
+            yield next((item for item in items if self._item_obstacle(item) is None), items[0])
 
     def _jobs(self, node: str) -> list[Job]:
         return [self._state.jobs[job] for job in self._state.index.live_jobs_of(node)]
 
 
-def _with(obstacle: Obstacle, remedy: str) -> Obstacle:
+def _with_remedy(obstacle: Obstacle, remedy: str) -> Obstacle:
     return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy}") if remedy else obstacle
 
 
-def _why(status: str, text: str, obstacles: Sequence[Obstacle]) -> Why:
+def _build_explanation(status: str, text: str, obstacles: Sequence[Obstacle]) -> Why:
     """Build an explanation that lists the most frequent obstacles, with temporary obstacles first."""
     first_details = {entry.code: entry.detail for entry in reversed(obstacles)}
     reasons = [
         Reason(code, count, first_details[code]) for code, count in Counter(entry.code for entry in obstacles).items()
     ]
     order = sorted(reasons, key=lambda entry: (entry.code not in ("turn", "room_kept", "host_absent"), -entry.count))
-    summary = "; ".join(map(_counted, order[:MAX_NAMED]))
+    summary = "; ".join(map(_format_reason, order[:MAX_LISTED_REASONS]))
     return Why(status, text if summary == text else f"{text}: {summary}", tuple(order))
 
 
-def _counted(reason: Reason) -> str:
+def _format_reason(reason: Reason) -> str:
     """Format a reason, including the number of similar obstacles."""
     problem, semicolon, remedy = reason.detail.partition("; ")
     others = f" (and {reason.count - 1} similar)" if reason.count > 1 else ""
     return f"{problem}{others}{semicolon}{remedy}"
 
 
-def _spread(values: Sequence[T]) -> Iterable[T]:
-    """Return all the values, or an evenly spaced sample if there are more than `MAX_ASKED`."""
-    return islice(values, 0, None, -(-len(values) // MAX_ASKED) or 1)
+def _sample_evenly(values: Sequence[T]) -> Iterable[T]:
+    """Return all the values, or an evenly spaced sample if there are more than `MAX_SAMPLE_SIZE`."""
+    return islice(values, 0, None, -(-len(values) // MAX_SAMPLE_SIZE) or 1)
 
 
-def at_best(peer: Peer) -> Peer:
+def as_healthy(peer: Peer) -> Peer:
     """Return a copy of a node as if it were healthy and no other process used its GPUs or disk."""
     gpus = tuple(replace(gpu, fault="", foreign_bytes=0) for gpu in peer.facts.gpus)
     facts = replace(peer.facts, not_ready="", gpus=gpus, disk_free_bytes=peer.facts.disk_bytes)

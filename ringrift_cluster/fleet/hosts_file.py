@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from executors.drivers.ssh.address import PORT, read_login, split_address
+from executors.drivers.ssh.address import PORT, parse_login, split_address
 from executors.text import files as text_files
 from executors.text import numbers
 from ringrift_cluster.config.members import NODE_ID
@@ -23,7 +23,7 @@ from ringrift_cluster.fleet import inventory
 from statemachine.settings import Machine
 
 #: Maps each text field of the hosts file to the corresponding `Machine` field.
-TEXTS = {
+TEXT_FIELDS = {
     "ssh_user": "user",
     "ssh_key": "key_file",
     "role": "role",
@@ -32,7 +32,7 @@ TEXTS = {
     "note": "note",
     "region": "region",
 }
-NUMBERS = {"memory_gb": "memory_gb", "cpus": "cpus", "gpu_vram_gb": "gpu_memory_gb"}
+NUMBER_FIELDS = {"memory_gb": "memory_gb", "cpus": "cpus", "gpu_vram_gb": "gpu_memory_gb"}
 #: Maps each field that holds a cloud instance ID to the name of its provider.
 PROVIDERS = {
     "vast_instance_id": "vast",
@@ -44,36 +44,38 @@ PROVIDERS = {
     "aws_instance_id": "aws",
 }
 #: The field with a machine's hourly price. The cluster stores the price in cents of the same currency.
-PRICE = "price_per_hour"
+PRICE_FIELD = "price_per_hour"
 _ADDRESSES = ("ssh_host", "ssh_port", "tailscale_ip", "p2p_enabled")
-_NAT = "a node behind NAT connects to the voters and is reached through that connection"
-_TYPES = "scheduling uses each item's resource needs and labels; to exclude a node, run `ringrift-node drain`"
-_FILES = "file storage is controlled by the `artifacts` setting and by each node's --store-bytes option"
+_NAT_REASON = "a node behind NAT connects to the voters and is reached through that connection"
+_WORK_TYPES_REASON = (
+    "scheduling uses each item's resource needs and labels; to exclude a node, run `ringrift-node drain`"
+)
+_STORAGE_REASON = "file storage is controlled by the `artifacts` setting and by each node's --store-bytes option"
 #: Host fields and top-level sections that the import ignores, with the reason for each.
 IGNORED = {
     "ringrift_path": "each job template specifies the project directory that it uses",
     "venv_activate": "each node has its own virtual environment, and job templates specify their Python interpreter",
     "is_container": "a node detects its resource limits automatically",
     "is_ephemeral": "configure preemption notices with --notice-file, --notice-command or --notice-url",
-    "needs_userspace_tailscale": _NAT,
-    "socks5_port": _NAT,
-    "force_relay_mode": _NAT,
-    "nat_blocked": _NAT,
-    "selfplay_enabled": _TYPES,
-    "training_enabled": _TYPES,
-    "gauntlet_enabled": _TYPES,
-    "export_enabled": _TYPES,
+    "needs_userspace_tailscale": _NAT_REASON,
+    "socks5_port": _NAT_REASON,
+    "force_relay_mode": _NAT_REASON,
+    "nat_blocked": _NAT_REASON,
+    "selfplay_enabled": _WORK_TYPES_REASON,
+    "training_enabled": _WORK_TYPES_REASON,
+    "gauntlet_enabled": _WORK_TYPES_REASON,
+    "export_enabled": _WORK_TYPES_REASON,
     "disable_gpu_tree": "set this as a parameter in the job template",
-    "storage_paths": _FILES,
-    "use_external_storage": _FILES,
-    "skip_sync_receive": _FILES,
+    "storage_paths": _STORAGE_REASON,
+    "use_external_storage": _STORAGE_REASON,
+    "skip_sync_receive": _STORAGE_REASON,
     "p2p_voters": "the voters are stored in the cluster state; see `ringrift-node voters list`",
     "protocols": "nodes use only HTTP",
-    "sync_routing": _FILES,
-    "auto_sync": _FILES,
+    "sync_routing": _STORAGE_REASON,
+    "auto_sync": _STORAGE_REASON,
     "elo_sync": "ratings are computed from the match results in the cluster state",
-    "disk_management": _FILES,
-    "consolidation": _FILES,
+    "disk_management": _STORAGE_REASON,
+    "consolidation": _STORAGE_REASON,
 }
 #: Recognized roles, and recognized statuses of machines that run no node. Other values produce a warning.
 ROLES = frozenset(
@@ -95,7 +97,7 @@ ROLES = frozenset(
         "voter",
     }
 )
-AWAY = frozenset(
+INACTIVE_STATUSES = frozenset(
     {
         "broken",
         "destroyed",
@@ -114,12 +116,12 @@ AWAY = frozenset(
         "unavailable",
     }
 )
-_MEANS = {
+_UNKNOWN_VALUE_HINTS = {
     "role": "roles matter only to updates, which skip the role `coordinator`",
     "status": "no node is expected on such a machine; use the status `ready` if it should run one",
 }
 #: Typographic quotation marks, which YAML does not treat as quotes.
-_QUOTES = "".join(chr(one) for one, key in text_files.KEYS.items() if key in ('"', "'"))
+_QUOTES = "".join(chr(one) for one, key in text_files.ASCII_REPLACEMENTS.items() if key in ('"', "'"))
 _YES = frozenset({"true", "yes", "on", "1", "y"})
 _NO = frozenset({"false", "no", "off", "0", "n"})
 #: Values that are treated as empty.
@@ -184,7 +186,11 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
             line = key.start_mark.line + 1
             name = str(key.value)
             first = seen.setdefault(name, (value, line))
-            if first[0] is not value and key.tag != "tag:yaml.org,2002:merge" and not _same(first[0], value):
+            if (
+                first[0] is not value
+                and key.tag != "tag:yaml.org,2002:merge"
+                and not _are_equal_scalars(first[0], value)
+            ):
                 raise BadHosts(f"duplicate key {name!r} on lines {first[1]} and {line}; rename or remove one of them")
         mapping = _Mapping(node.start_mark.line + 1)
         self.flatten_mapping(node)
@@ -204,7 +210,7 @@ _Loader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.con
 _Loader.add_constructor(None, lambda loader, node: _Tagged(node.tag))
 
 
-def _same(first: Any, second: Any) -> bool:
+def _are_equal_scalars(first: Any, second: Any) -> bool:
     return isinstance(first, yaml.ScalarNode) and isinstance(second, yaml.ScalarNode) and first.value == second.value
 
 
@@ -212,11 +218,11 @@ def read(data: bytes, source: str) -> Hosts:
     """Parse a hosts file whose name is `source`. Raises BadHosts or text_files.BadText."""
     if len(data) > MAX_BYTES:
         raise BadHosts(f"the file has {len(data)} bytes, but the limit for a hosts file is {MAX_BYTES}")
-    text = _untabbed(text_files.decode(data))
+    text = _normalize_whitespace(text_files.decode(data))
     if text.startswith("$ANSIBLE_VAULT"):
         raise BadHosts("the file is encrypted; import the output of `ansible-vault view` instead")
     document = _parse(_BRACKETS.sub(r"'\1'", text))
-    document = _plain_names(document) if isinstance(document, _Mapping) else {}
+    document = _normalize_keys(document) if isinstance(document, _Mapping) else {}
     hosts = document.get("hosts")
     if not isinstance(hosts, _Mapping) or not hosts:
         raise BadHosts("no hosts found; list each host name under a top-level `hosts:` key, with its fields below it")
@@ -227,7 +233,7 @@ def read(data: bytes, source: str) -> Hosts:
         raise BadHosts("\n".join(reader.problems))
     sections = Counter(str(name) for name in document if name != "hosts")
     ignored = {name: (count, IGNORED.get(name, "unknown field")) for name, count in (reader.ignored + sections).items()}
-    remarks = [*reader.remarks, *reader.unknown_words()]
+    remarks = [*reader.remarks, *reader.unknown_value_warnings()]
     return Hosts(reader.machines, dict(reader.understood), ignored, remarks, reader.unreadable)
 
 
@@ -246,7 +252,7 @@ def _parse(text: str) -> Any:
         raise BadHosts(f"invalid YAML: {error}") from None
 
 
-def _untabbed(text: str) -> str:
+def _normalize_whitespace(text: str) -> str:
     """Replace tabs and no-break spaces with spaces. Raises BadHosts if the indentation mixes tabs and spaces."""
     lines = text.replace("\N{NO-BREAK SPACE}", " ").split("\n")
     indents = [line[: len(line) - len(line.lstrip(" \t"))] for line in lines if line.strip() and line.strip()[0] != "#"]
@@ -260,11 +266,11 @@ def _untabbed(text: str) -> str:
     return "\n".join(converted)
 
 
-def _plain_names(mapping: _Mapping) -> _Mapping:
+def _normalize_keys(mapping: _Mapping) -> _Mapping:
     """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises BadHosts."""
     normalized = _Mapping(mapping.line)
     for key, value in mapping.items():
-        name, line = inventory.plain_word(key), mapping.lines[key]
+        name, line = inventory.normalize_keyword(key), mapping.lines[key]
         if name in normalized and normalized[name] != value:
             raise BadHosts(f"duplicate key {name!r} on lines {normalized.lines[name]} and {line}; remove one of them")
         normalized[name], normalized.lines[name] = value, line
@@ -310,41 +316,43 @@ class _HostReader:
             except ValueError as error:
                 self.problems.append(f"line {self._line}: host {node_id}: {error}")
 
-    def unknown_words(self) -> list[str]:
+    def unknown_value_warnings(self) -> list[str]:
         """Return a warning for each unrecognized role or status."""
         return [
             f"line {lines[0]}{f' and {len(lines) - 1} more' if lines[1:] else ''}: unknown {key} {word!r}; "
-            f"{_MEANS[key]}"
+            f"{_UNKNOWN_VALUE_HINTS[key]}"
             for (key, word), lines in self._unknown.items()
         ]
 
     def _machine(self, name: str, fields: _Mapping | _Tagged) -> Machine:
         """Convert a host's fields to a machine. Raises ValueError, with `_line` set to the offending line."""
         if isinstance(fields, _Tagged):
-            raise _Unreadable(_unreadable("the entry", fields))
-        fields = _plain_names(fields)
+            raise _Unreadable(_tagged_value_message("the entry", fields))
+        fields = _normalize_keys(fields)
         attributes: dict[str, Any] = {"source": self.source}
         for key, value in fields.items():
             self._line = fields.lines[key]
-            if not (key in TEXTS or key in NUMBERS or key in PROVIDERS or key in (*_ADDRESSES, PRICE)):
+            if not (
+                key in TEXT_FIELDS or key in NUMBER_FIELDS or key in PROVIDERS or key in (*_ADDRESSES, PRICE_FIELD)
+            ):
                 self.ignored[key] += 1
                 continue
             if isinstance(value, _Tagged):
-                raise _Unreadable(_unreadable(key, value))
+                raise _Unreadable(_tagged_value_message(key, value))
             if not isinstance(value, str):
                 raise ValueError(f"{key} must be a single value, not a list or a mapping; put the value in quotes")
             text = _text(value)
             if not text:
                 continue
             self.understood[key] += 1
-            if key in TEXTS:
-                attributes[TEXTS[key]] = text
+            if key in TEXT_FIELDS:
+                attributes[TEXT_FIELDS[key]] = text
                 self._check_word(key, text)
-            elif key in NUMBERS:
-                attributes[NUMBERS[key]] = _number(key, text)
+            elif key in NUMBER_FIELDS:
+                attributes[NUMBER_FIELDS[key]] = _number(key, text)
             elif key in PROVIDERS:
                 attributes |= {"provider": PROVIDERS[key], "provider_id": text}
-            elif key == PRICE:
+            elif key == PRICE_FIELD:
                 attributes["cents"] = _cents(text)
             elif key == "p2p_enabled":
                 attributes["takes_part"] = _flag(key, text)
@@ -355,8 +363,8 @@ class _HostReader:
         return Machine(**attributes)
 
     def _check_word(self, key: str, text: str) -> None:
-        valid_words = {"role": ROLES, "status": inventory.READY | AWAY}.get(key)
-        if valid_words is not None and inventory.plain_word(text) not in valid_words:
+        valid_words = {"role": ROLES, "status": inventory.READY_STATUSES | INACTIVE_STATUSES}.get(key)
+        if valid_words is not None and inventory.normalize_keyword(text) not in valid_words:
             self._unknown.setdefault((key, text), []).append(self._line)
 
     def _login(self, name: str, fields: Mapping[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
@@ -371,7 +379,7 @@ class _HostReader:
         if not ssh_host:
             self.remarks.append(f"{name} has no ssh_host; using its tailscale_ip instead")
             ssh_host, other_address = other_address, ""
-        login = read_login(ssh_host, port_number)
+        login = parse_login(ssh_host, port_number)
         if other_address:
             attributes["other_address"], port_number = split_address(other_address, login.port)
             if port_number != login.port:
@@ -379,14 +387,14 @@ class _HostReader:
                     f"tailscale_ip (port {port_number}) and ssh_host (port {login.port}) must use one port"
                 )
         for key, value in (("ssh_user", login.user), ("ssh_key", login.key_file)):
-            if value and attributes.setdefault(TEXTS[key], value) != value:
+            if value and attributes.setdefault(TEXT_FIELDS[key], value) != value:
                 raise ValueError(
-                    f"ssh_host specifies {value}, but {key} is {attributes[TEXTS[key]]}; remove one of them"
+                    f"ssh_host specifies {value}, but {key} is {attributes[TEXT_FIELDS[key]]}; remove one of them"
                 )
         return {"address": login.address, "port": login.port, **({"jump": login.jump} if login.jump else {})}
 
 
-def _unreadable(subject: str, value: _Tagged) -> str:
+def _tagged_value_message(subject: str, value: _Tagged) -> str:
     return f"{subject} has the tag {value.tag}, which only another tool can read; write the plain value or remove it"
 
 
@@ -407,9 +415,9 @@ def _cents(text: str) -> int:
     try:
         price = numbers.value(text.strip("$\u20ac "))
     except ValueError as error:
-        raise ValueError(f"{PRICE} {text!r} {error}") from None
+        raise ValueError(f"{PRICE_FIELD} {text!r} {error}") from None
     if price < 0:
-        raise ValueError(f"invalid {PRICE} {text!r}; the price must not be negative")
+        raise ValueError(f"invalid {PRICE_FIELD} {text!r}; the price must not be negative")
     return math.ceil(round(price * 100, 6))
 
 

@@ -10,19 +10,19 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from ringrift_cluster.config.members import parse_member
-from ringrift_cluster.fleet.ssh import TOLD_S, Access, MachineFailed, NoPython, Shell
+from ringrift_cluster.fleet.ssh import PROGRESS_INTERVAL_S, Access, MachineFailed, NoPython, Shell
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
 
 #: Time that a node is given to catch up with the Raft log and become ready.
-READY_S = 120.0
-LOOK_S = 0.25
-#: A node has failed if it starts more than `STARTS` times, or has no process in more than `SILENT_LOOKS` consecutive
-#: polls.
-STARTS, SILENT_LOOKS = 3, 10
+READY_TIMEOUT_S = 120.0
+POLL_INTERVAL_S = 0.25
+#: A node has failed if it starts more than `MAX_STARTS` times, or has no process in more than `MAX_EMPTY_POLLS`
+#: consecutive polls.
+MAX_STARTS, MAX_EMPTY_POLLS = 3, 10
 
 
-class Asks(Protocol):
+class MachineConnection(Protocol):
     """A connection that sends requests to a machine. See `ssh.Shell`."""
 
     async def ask(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
@@ -31,7 +31,7 @@ class Asks(Protocol):
 
 
 @dataclass(frozen=True)
-class Order:
+class InstallSpec:
     """The parameters of an installation: the release, its extras such as `workloads`, and the node's settings."""
 
     wheel: Wheel
@@ -43,7 +43,7 @@ class Order:
     files: Mapping[str, bytes] = field(default_factory=dict)
     #: True when creating a new cluster, in which case a node of another cluster is never overwritten.
     founds: bool = False
-    ready_s: float = READY_S
+    ready_s: float = READY_TIMEOUT_S
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ class Installed:
 async def install(
     name: str,
     machine: Machine,
-    order: Order,
+    order: InstallSpec,
     access: Access,
     join_token: Callable[[], Awaitable[str]],
     tell: Callable[[str], None] = lambda sentence: None,
@@ -90,7 +90,7 @@ async def install(
             await shell.provide_python()
             host_info = await shell.ask("look", host=host, ports=ports)
         files = dict(order.files)
-        if conflict := why_not(host_info, order):
+        if conflict := install_obstacle(host_info, order):
             raise MachineFailed(conflict)
         listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
         settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
@@ -117,7 +117,7 @@ async def install(
     )
 
 
-def why_not(host_info: Mapping[str, Any], order: Order) -> str:
+def install_obstacle(host_info: Mapping[str, Any], order: InstallSpec) -> str:
     """Return the reason why a node cannot be installed on the inspected machine, or an empty string."""
     if not host_info["platform"].startswith("linux"):
         return f"nodes require Linux, but this machine runs {host_info['platform']}"
@@ -135,24 +135,26 @@ def why_not(host_info: Mapping[str, Any], order: Order) -> str:
     return ""
 
 
-async def wait_ready(shell: Asks, within_s: float, tell: Callable[[str], None] = lambda sentence: None) -> None:
+async def wait_ready(
+    shell: MachineConnection, within_s: float, tell: Callable[[str], None] = lambda sentence: None
+) -> None:
     """Wait until the node is ready. Raises MachineFailed with the node's reason and its last log line."""
     started_at = reported_at = time.monotonic()
     deadline = started_at + within_s
     empty_polls, pids = 0, set()
     while True:
-        status = await shell.ask("ready", within_s=max(0.0, min(deadline - time.monotonic(), TOLD_S)))
+        status = await shell.ask("ready", within_s=max(0.0, min(deadline - time.monotonic(), PROGRESS_INTERVAL_S)))
         if status["ready"]:
             return
         # The service manager restarts a failed node, so a single poll without a process does not indicate failure. Many
         # such polls, or many different process IDs, do.
         empty_polls = 0 if status["pid"] else empty_polls + 1
         pids |= {status["pid"]} - {0}
-        if empty_polls > SILENT_LOOKS or len(pids) > STARTS or time.monotonic() > deadline:
+        if empty_polls > MAX_EMPTY_POLLS or len(pids) > MAX_STARTS or time.monotonic() > deadline:
             lines = (await shell.ask("log"))["lines"]
             log_suffix = f"; last log line: {lines[-1]}" if lines else ""
             raise MachineFailed(f"the node is not ready: {status['reason']}{log_suffix}")
-        if time.monotonic() > reported_at + TOLD_S:
+        if time.monotonic() > reported_at + PROGRESS_INTERVAL_S:
             reported_at = time.monotonic()
             tell(f"not ready yet: {status['reason']} ({reported_at - started_at:.0f} s)")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)

@@ -21,21 +21,21 @@ from statemachine.state import State
 
 PREFIX = "machine/"
 #: Statuses of a machine that is expected to run a node. With any other status, no node is expected.
-READY = frozenset({"active", "available", "enabled", "healthy", "ok", "online", "ready", "running", "up"})
+READY_STATUSES = frozenset({"active", "available", "enabled", "healthy", "ok", "online", "ready", "running", "up"})
 
 
-def plain_word(text: str) -> str:
+def normalize_keyword(text: str) -> str:
     """Normalize the case and punctuation of a keyword, so that `GPU Selfplay` becomes `gpu_selfplay`."""
     return re.sub(r"[\W_]+", "_", unicodedata.normalize("NFKC", text).casefold()).strip("_")
 
 
 def is_ready(machine: Machine) -> bool:
-    return plain_word(machine.status) in READY
+    return normalize_keyword(machine.status) in READY_STATUSES
 
 
 def is_coordinator(machine: Machine) -> bool:
     """Check whether a machine has the role `coordinator`, which updates skip."""
-    return plain_word(machine.role) == "coordinator"
+    return normalize_keyword(machine.role) == "coordinator"
 
 
 def cluster_entry(node: str, url: str, raft: str) -> str:
@@ -73,14 +73,14 @@ def difference(
         host_key = machine.host_key or old.host_key
         new = replace(machine, host_key=host_key, rented=old.rented, folder=old.folder, cents=cents)
         if new != old:
-            changes.append(ChangedMachine(MachineChange(name, new, view.version), "changed", _fields(old, new)))
+            changes.append(ChangedMachine(MachineChange(name, new, view.version), "changed", _changed_fields(old, new)))
     for name, view in inventory.items():
         if view.machine.source == source and name not in imported and view.machine.rented is None:
             changes.append(ChangedMachine(MachineChange(name, None, view.version), "removed"))
     return changes
 
 
-def _fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
+def _changed_fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
     before, after = (msgspec.to_builtins(value) for value in (old, new))
     value_pairs = {name: (before.get(name, ""), after.get(name, "")) for name in before | after}
     return {
@@ -98,7 +98,7 @@ def is_expected(machine: Machine) -> bool:
 def fleet(state: State) -> Fleet:
     """Return all machines with their nodes, and the nodes that match no machine."""
     machines = state.machines()
-    nodes_by_machine = dict(_pairs(machines, state.peers))
+    nodes_by_machine = dict(_match_nodes(machines, state.peers))
     voters = {voter.node for voter in state.voters.voters}
     views = []
     for name, machine in machines.items():
@@ -119,7 +119,7 @@ def fleet(state: State) -> Fleet:
     return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.unknown(state.rentals, machines))
 
 
-def _pairs(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
+def _match_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
     """Yield each machine's node: the node with the same name, or else the only unmatched node at its address."""
     matched_by_name = {name: peers[name] for name in machines if name in peers}
     yield from matched_by_name.items()

@@ -29,7 +29,7 @@ from executors.machine.torch_builds import (
     choose_build,
     query_driver,
 )
-from ringrift_cluster.fleet.node_service import ServiceFailed, require_space, run, run_long, say
+from ringrift_cluster.fleet.node_service import ServiceFailed, report_progress, require_space, run, run_long
 
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
@@ -56,7 +56,7 @@ def _read_pins(wheel: zipfile.ZipFile) -> str:
 class VirtualEnvironment:
     """A virtual environment. Its methods raise ServiceFailed."""
 
-    def __init__(self, path: Path, visible_gpus: str | None, report: Callable[[str], None] = say) -> None:
+    def __init__(self, path: Path, visible_gpus: str | None, report: Callable[[str], None] = report_progress) -> None:
         """`visible_gpus` has the format of CUDA_VISIBLE_DEVICES; None means all GPUs."""
         self._path = path
         self._python = str(path / "bin" / "python")

@@ -24,15 +24,15 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 #: Prefix of the response line, which distinguishes it from the output of login scripts.
-MARK = "ringrift-answer "
+RESPONSE_PREFIX = "ringrift-answer "
 #: Prefix of the progress messages that are printed before the response.
-SAID = "ringrift-says "
+PROGRESS_PREFIX = "ringrift-says "
 #: This directory exists if the machine was booted with systemd.
-BOOTED = Path("/run/systemd/system")
+SYSTEMD_RUNTIME_DIR = Path("/run/systemd/system")
 #: Time that a node is given to shut down.
-STOP_S = 90.0
+STOP_TIMEOUT_S = 90.0
 #: Time for which a failing node is run directly to capture its output, if its systemd journal is unreadable.
-WATCH_S = 10
+CAPTURE_OUTPUT_S = 10
 
 START = """#!/bin/sh
 # Starts the node. The path of the release is resolved, so that what runs keeps its files when the link moves.
@@ -94,13 +94,13 @@ def _failed(command: Sequence[str], code: int, last_lines: Iterable[str]) -> Ser
     return ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {code}: {' | '.join(last_lines)}")
 
 
-def say(message: str) -> None:
+def report_progress(message: str) -> None:
     """Send a progress message to the operator."""
-    sys.stdout.write(f"\n{SAID}{json.dumps(message)}\n")
+    sys.stdout.write(f"\n{PROGRESS_PREFIX}{json.dumps(message)}\n")
     sys.stdout.flush()
 
 
-def run_long(*command: str, report: Callable[[str], None] = say) -> None:
+def run_long(*command: str, report: Callable[[str], None] = report_progress) -> None:
     """Run a slow command and forward its output to `report`. Raises ServiceFailed with the last lines if it fails."""
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
@@ -141,7 +141,7 @@ def installation_lock(folder: Path) -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(f"waiting for another installation into {folder} to finish")
+            report_progress(f"waiting for another installation into {folder} to finish")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
@@ -155,7 +155,7 @@ def require_space(folder: Path, required_bytes: int) -> None:
         )
 
 
-def answer_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> None:
+def handle_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> None:
     """Handle one request and print the response. A request is a line of JSON followed by the files that it lists."""
     request = json.loads(stream.readline())
     files = {name: stream.read(size) for name, size in request.pop("files").items()}
@@ -165,7 +165,7 @@ def answer_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> 
         response = {"error": str(error)}
         if isinstance(error, OSError) and error.filename:
             response = {"error": f"{error.filename}: {error.strerror}"}
-    sys.stdout.write(f"\n{MARK}{json.dumps(response)}\n")
+    sys.stdout.write(f"\n{RESPONSE_PREFIX}{json.dumps(response)}\n")
 
 
 def _loginctl(*arguments: str) -> str:
@@ -189,7 +189,7 @@ class Service:
 
     @staticmethod
     def _kind() -> str:
-        if not BOOTED.is_dir() or shutil.which("systemctl") is None:
+        if not SYSTEMD_RUNTIME_DIR.is_dir() or shutil.which("systemctl") is None:
             return "process"
         if os.geteuid() == 0:
             return "system"
@@ -202,7 +202,7 @@ class Service:
 
     def check_logout(self) -> None:
         """Ensure that the node keeps running after its user logs out. Raises ServiceFailed if it would not."""
-        if self.kind == "system" or not BOOTED.is_dir():
+        if self.kind == "system" or not SYSTEMD_RUNTIME_DIR.is_dir():
             return
         uid = str(os.geteuid())
         try:
@@ -243,7 +243,7 @@ class Service:
     def restart(self) -> None:
         """Stop the node if it is running, then start it. Jobs keep running, and the new process reattaches to them."""
         # The `keep` script may have started the node even if systemd manages it from now on.
-        self._stop_kept()
+        self._stop_script_node()
         if self.kind != "process":
             # Reset the failure counter, because systemd refuses to start a unit after many consecutive failures.
             subprocess.run([*self._systemctl, "reset-failed", self.unit], check=False, capture_output=True)
@@ -261,7 +261,7 @@ class Service:
                 start_new_session=True,
             )
 
-    def _stop_kept(self) -> None:
+    def _stop_script_node(self) -> None:
         """Stop the node that the `keep` script started."""
         # Kill the script first, because it would restart the node.
         if keeper := self._process("keep.pid"):
@@ -269,16 +269,16 @@ class Service:
         pid = self._process("node.pid")
         if not pid:
             return
-        say("waiting for the node to stop")
+        report_progress("waiting for the node to stop")
         os.kill(pid, signal.SIGTERM)
-        deadline = time.monotonic() + STOP_S
+        deadline = time.monotonic() + STOP_TIMEOUT_S
         while self._process("node.pid") == pid:
             if time.monotonic() > deadline:
-                raise ServiceFailed(f"the node (process {pid}) did not stop within {STOP_S:g} s")
+                raise ServiceFailed(f"the node (process {pid}) did not stop within {STOP_TIMEOUT_S:g} s")
             # The node is not a child of this process, so its exit can only be detected by polling.
             time.sleep(0.05)
 
-    def is_moving(self) -> bool:
+    def is_migrating_to_systemd(self) -> bool:
         """Check whether the `keep` script started the node, but systemd will manage it after the next restart."""
         return self.kind != "process" and self._process("node.pid") > 0
 
@@ -305,10 +305,10 @@ class Service:
             return []
         return text.decode("utf-8", "replace").splitlines()
 
-    def watch_start(self) -> list[str]:
+    def capture_start_output(self) -> list[str]:
         """Run the node directly for a short time to capture its error output, then start it through systemd again."""
         run(*self._systemctl, "stop", self.unit)
-        command = ["timeout", "-k", "5", str(WATCH_S), str(self.folder / "start")]
+        command = ["timeout", "-k", "5", str(CAPTURE_OUTPUT_S), str(self.folder / "start")]
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
         )

@@ -40,17 +40,17 @@ from ringrift_cluster.fleet.libraries import VirtualEnvironment
 from ringrift_cluster.fleet.node_service import (
     Service,
     ServiceFailed,
-    answer_request,
+    handle_request,
     installation_lock,
     node_folder,
     run,
 )
 
 #: Number of most recent releases to keep, in addition to the releases that are in use.
-KEPT = 3
+RETAINED_RELEASES = 3
 DEFAULT_PORT = 8770
 #: Interval between readiness checks of a starting node.
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 
 
 def toml(value: object) -> str:
@@ -65,7 +65,7 @@ def toml(value: object) -> str:
     return {"NaN": "nan", "Infinity": "inf", "-Infinity": "-inf"}.get(text, text)
 
 
-def listening_place(host: str, ports: Sequence[int]) -> tuple[str, list[int]]:
+def choose_bind_address(host: str, ports: Sequence[int]) -> tuple[str, list[int]]:
     """Return the bind address for a node that others reach at `host`, and which of `ports` are already in use.
 
     The node binds to all interfaces if `host` is not a local address, for example behind a router, or if the machine
@@ -76,12 +76,12 @@ def listening_place(host: str, ports: Sequence[int]) -> tuple[str, list[int]]:
     except OSError:
         address = ""
     is_usable = host in ("localhost", address) or (address and not ipaddress.ip_address(address).is_loopback)
-    if not is_usable or _trouble(address, 0):
+    if not is_usable or _bind_errno(address, 0):
         host = address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - protected by TLS and tokens
-    return host, [port for port in ports if _trouble(address, port) == errno.EADDRINUSE]
+    return host, [port for port in ports if _bind_errno(address, port) == errno.EADDRINUSE]
 
 
-def _trouble(address: str, port: int) -> int:
+def _bind_errno(address: str, port: int) -> int:
     """Try to listen on an address and port. Return the error number, or 0 on success."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -121,7 +121,7 @@ class Installation:
         """Return the releases directory with symbolic links resolved, as it appears in a node's command line."""
         return (self.folder / "releases").resolve()
 
-    def _point(self, link: Path, release: str) -> None:
+    def _set_link(self, link: Path, release: str) -> None:
         new = link.with_name(f"{link.name}.new")
         new.unlink(missing_ok=True)
         new.symlink_to(f"releases/{release}")
@@ -131,7 +131,7 @@ class Installation:
 
     def do_look(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
         """Describe the machine and any existing installation, and choose the bind address for a voter at `host`."""
-        bind, ports_in_use = listening_place(host, ports) if host else ("", [])
+        bind, ports_in_use = choose_bind_address(host, ports) if host else ("", [])
         return {
             "python": platform.python_version(),
             "platform": f"{sys.platform}-{platform.machine()}",
@@ -140,12 +140,12 @@ class Installation:
             "release": self.release(),
             "joined": (self.folder / "data" / "node-token").exists(),
             "pid": self.service.pid() if self.current.is_symlink() else 0,
-            "authority": self._authority(),
+            "authority": self._ca_digest(),
             "bind": bind,
             "taken": ports_in_use,
         }
 
-    def _authority(self) -> str:
+    def _ca_digest(self) -> str:
         """Return the SHA-256 digest of the node's CA certificate, which identifies its cluster, or an empty string."""
         settings = self._settings() if (self.folder / "node.toml").exists() else {}
         try:
@@ -172,7 +172,7 @@ class Installation:
             self._write_release(files[wheel], wheel, release, extras)
             self.service.install()
             self._delete_old(release)
-            if self.service.is_moving():
+            if self.service.is_migrating_to_systemd():
                 self.unapplied.touch()
         return {"changed": self.unapplied.exists()}
 
@@ -186,7 +186,7 @@ class Installation:
             raise ServiceFailed(f"release {release} is not installed in {self.folder}")
         is_working = not self.current.is_symlink() or self._ask("ready") is not None
         rollback_release = self.release() if is_working or not self.proven.is_symlink() else self.proven.resolve().name
-        self._point(self.current, release)
+        self._set_link(self.current, release)
         if restart:
             self.service.restart()
             self.unapplied.unlink(missing_ok=True)
@@ -201,7 +201,7 @@ class Installation:
         deadline = time.monotonic() + within_s
         status = first_status = self._readiness()
         while not status["ready"] and status["pid"] == first_status["pid"] > 0 and time.monotonic() < deadline:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
             status = self._readiness()
         return status
 
@@ -211,7 +211,7 @@ class Installation:
         response = response or {"reason": f"no response from {self._url()}"}
         ready = is_responding and bool(response.get("ready"))
         if ready and self.proven.resolve().name != release:
-            self._point(self.proven, release)
+            self._set_link(self.proven, release)
         return {
             "ready": ready,
             "reason": response.get("reason", ""),
@@ -277,7 +277,7 @@ class Installation:
         """Return the last lines of the node log."""
         lines = self.service.journal()
         if not lines and self.service.kind != "process" and self._ask("ready") is None:
-            lines = self.service.watch_start()
+            lines = self.service.capture_start_output()
         return {"lines": lines[-8:]}
 
     # --- Steps of the `prepare` request -------------------------------------------------------------
@@ -332,7 +332,7 @@ class Installation:
         used = {release, self.release(), self.proven.resolve().name}
         commands = list(_command_lines())
         newest_first = sorted(self._releases().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
-        for path in newest_first[KEPT:]:
+        for path in newest_first[RETAINED_RELEASES:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
                 shutil.rmtree(path, ignore_errors=True)
 
@@ -362,4 +362,4 @@ def main(stream: BinaryIO) -> None:
     def handle(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
         return dict(getattr(Installation(root, name), f"do_{op}")(files, **fields))
 
-    answer_request(stream, handle)
+    handle_request(stream, handle)

@@ -17,13 +17,13 @@ from typing import Any, BinaryIO
 
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
-    answer_request,
+    handle_request,
     installation_lock,
     node_folder,
+    report_progress,
     require_space,
     run,
     run_long,
-    say,
 )
 
 #: The Python version with which the pins in constraints.txt are tested.
@@ -92,11 +92,11 @@ def _download(files: Mapping[str, bytes], prefix: Path) -> None:
                 pip = [str(Path(scratch, filename, "pip"))]
         options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
         run_long(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
-        say(f"installing Python {VERSION} from conda-forge into {prefix}")
+        report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
         run(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
     run(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
 
 
 def main(stream: BinaryIO) -> None:
     """Handle the request in a stream and print the response."""
-    answer_request(stream, lambda files, op, root, name: provide(files, root, name))
+    handle_request(stream, lambda files, op, root, name: provide(files, root, name))

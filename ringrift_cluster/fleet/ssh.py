@@ -21,10 +21,10 @@ from executors.drivers.ssh.login import (
     SshTarget,
     UntrustedHost,
     connection_errors,
+    error_message,
+    fetch_host_key,
     is_known,
     log_in,
-    sentence_of,
-    shown_host_key,
 )
 from executors.machine import torch_builds
 from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
     import asyncssh
 
 #: The `prepare` request has a long timeout, because torch alone can be several gigabytes.
-PREPARE_S = 3600.0
-ANSWER_S = 180.0
+PREPARE_TIMEOUT_S = 3600.0
+REQUEST_TIMEOUT_S = 180.0
 NO_PYTHON = 97
 #: Interpreters to try, in order. An interpreter is used only if it has the `venv` module.
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
 #: Delay before the first progress message, and the interval between later messages.
-FIRST_TOLD_S, TOLD_S = 2.0, 10.0
+FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
@@ -82,7 +82,7 @@ class Access:
     config: Path | None = None
 
 
-def target_of(machine: Machine, access: Access) -> SshTarget:
+def ssh_target(machine: Machine, access: Access) -> SshTarget:
     """Return a machine's SSH target. An unspecified user, port, key or jump host has the same default as in `ssh`."""
     key_file = access.key_file or (Path(machine.key_file) if machine.key_file else None)
     return SshTarget(
@@ -97,9 +97,9 @@ def target_of(machine: Machine, access: Access) -> SshTarget:
     )
 
 
-def _places(machine: Machine, access: Access) -> list[SshTarget]:
+def _ssh_targets(machine: Machine, access: Access) -> list[SshTarget]:
     """Return a machine's SSH targets: the primary address, then the fallback address if there is one."""
-    target = target_of(machine, access)
+    target = ssh_target(machine, access)
     return [target, *([replace(target, address=machine.other_address)] if machine.other_address else [])]
 
 
@@ -108,7 +108,7 @@ async def new_host_key(machine: Machine, access: Access) -> str:
 
     Return an empty string if a key is already known for the machine, or if no login can succeed.
     """
-    targets = _places(machine, access) if machine.address else []
+    targets = _ssh_targets(machine, access) if machine.address else []
     try:
         if all(map(is_known, targets)):
             return ""
@@ -116,7 +116,7 @@ async def new_host_key(machine: Machine, access: Access) -> str:
         return ""
     for target in targets:
         with contextlib.suppress(HostUnreachable):
-            host_key = await shown_host_key(target)
+            host_key = await fetch_host_key(target)
             return "" if is_known(target) else host_key
     return ""
 
@@ -132,7 +132,7 @@ class Shell:
         python: str,
         tell: Callable[[str], None],
     ) -> None:
-        self._tell = tell
+        self._report_progress = tell
         self._connection = connection
         self._name = name
         self._root = root
@@ -150,7 +150,7 @@ class Shell:
         if not machine.address:
             raise MachineFailed("the machine has no address; import the hosts file or specify it as USER@ADDRESS")
         root = access.root or machine.folder or ROOT
-        targets = _places(machine, access)
+        targets = _ssh_targets(machine, access)
         for target in targets:
             try:
                 return cls(await log_in(target), name, root, access.python, tell)
@@ -208,13 +208,13 @@ class Shell:
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
         payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
         try:
-            async with asyncio.timeout(PREPARE_S if op == "prepare" else ANSWER_S):
+            async with asyncio.timeout(PREPARE_TIMEOUT_S if op == "prepare" else REQUEST_TIMEOUT_S):
                 out, err, code = await self._run(command, payload)
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None
         except connection_errors() as error:
-            raise MachineFailed(f"the connection was lost: {sentence_of(error)}") from error
-        _, marker, response_text = out.rpartition(f"\n{node_service.MARK}")
+            raise MachineFailed(f"the connection was lost: {error_message(error)}") from error
+        _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:
             raise NoPython(without_python)
         if not marker and code is None:
@@ -244,19 +244,19 @@ class Shell:
             lines = []
             async for line in process.stdout:
                 text = line.decode("utf-8", "replace")
-                if text.startswith(node_service.SAID):
-                    latest = str(json.loads(text.removeprefix(node_service.SAID)))
+                if text.startswith(node_service.PROGRESS_PREFIX):
+                    latest = str(json.loads(text.removeprefix(node_service.PROGRESS_PREFIX)))
                 else:
                     lines.append(text)
             return "".join(lines)
 
         async def tell() -> None:
-            started_at, pause = time.monotonic(), FIRST_TOLD_S
+            started_at, pause = time.monotonic(), FIRST_PROGRESS_DELAY_S
             while True:
                 await asyncio.sleep(pause)
                 if latest:
-                    self._tell(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
-                    pause = TOLD_S
+                    self._report_progress(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
+                    pause = PROGRESS_INTERVAL_S
 
         progress_task = asyncio.create_task(tell())
         try:

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.fleet.install import LOOK_S, READY_S, Asks, wait_ready
+from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, MachineConnection, wait_ready
 from ringrift_cluster.fleet.ssh import MachineFailed
-from ringrift_cluster.fleet.update_order import CURRENT, Rollout, why_not_restart
+from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, Rollout, restart_obstacle
 from ringrift_cluster.fleet.wheel import Wheel
 
 T = TypeVar("T")
@@ -35,8 +35,8 @@ class UpdateOutcome(StrEnum):
 
 
 #: If any machine has one of these outcomes, the remaining voters are not restarted with the release.
-BAD_RELEASE = frozenset({UpdateOutcome.ROLLED_BACK, UpdateOutcome.DOWN})
-GOOD = frozenset(
+BAD_RELEASE_OUTCOMES = frozenset({UpdateOutcome.ROLLED_BACK, UpdateOutcome.DOWN})
+SUCCESSFUL_OUTCOMES = frozenset(
     {
         UpdateOutcome.UPDATED,
         UpdateOutcome.STARTED,
@@ -84,12 +84,12 @@ class Updater:
     nodes: Mapping[str, str]
     cluster: UpdatedCluster
     #: Opens a connection to a machine. Raises MachineFailed.
-    connect: Callable[[str], Awaitable[Asks]]
+    connect: Callable[[str], Awaitable[MachineConnection]]
     #: Contents of the files that the node settings refer to, by machine and then by setting name.
     files: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
     restart: bool = True
     max_parallel: int = 10
-    ready_s: float = READY_S
+    ready_s: float = READY_TIMEOUT_S
     #: Called with each machine's result as soon as it is known.
     tell: Callable[[Update], None] = lambda update: None
 
@@ -101,7 +101,9 @@ class Updater:
             async with slots:
                 return await step(name)
 
-        results = [self._told(Update(name, UpdateOutcome.SKIPPED, reason)) for name, reason in order.skipped.items()]
+        results = [
+            self._report_result(Update(name, UpdateOutcome.SKIPPED, reason)) for name, reason in order.skipped.items()
+        ]
         names = (*order.followers, *order.voters)
         install_results = dict(
             zip(names, await asyncio.gather(*(in_turn(self._install, name) for name in names)), strict=True)
@@ -114,20 +116,20 @@ class Updater:
         ):
             results += await asyncio.gather(*(in_turn(self._restart, name) for name in batch))
         for voter in (name for name in order.voters if install_results[name] is RestartState.RUNS):
-            failure = next((update for update in results if update.outcome in BAD_RELEASE), None)
+            failure = next((update for update in results if update.outcome in BAD_RELEASE_OUTCOMES), None)
             if failure is not None:
                 results.append(
-                    self._told(Update(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}"))
+                    self._report_result(Update(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}"))
                 )
             elif reason := await self._wait_for_majority(voter):
                 results.append(
-                    self._told(Update(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}"))
+                    self._report_result(Update(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}"))
                 )
             else:
                 results.append(await self._restart(voter))
         return results
 
-    def _told(self, update: Update) -> Update:
+    def _report_result(self, update: Update) -> Update:
         self.tell(update)
         return update
 
@@ -152,20 +154,20 @@ class Updater:
                         if status["answers"]
                         else "when the node is started (it is not running)"
                     )
-                    return self._told(Update(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}"))
+                    return self._report_result(Update(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}"))
                 if status["ready"] and self._needs_no_restart(status):
-                    return self._told(Update(name, UpdateOutcome.UNCHANGED, wheel.version))
+                    return self._report_result(Update(name, UpdateOutcome.UNCHANGED, wheel.version))
                 if not self.restart:
                     detail = (
                         f"the node has {wheel.version} but is not ready: {status['reason']}; "
                         "pass --restart to restart it"
                     )
-                    return self._told(Update(name, UpdateOutcome.DOWN, detail))
+                    return self._report_result(Update(name, UpdateOutcome.DOWN, detail))
                 return RestartState.RUNS if status["answers"] else RestartState.DOWN
             finally:
                 await shell.close()
         except MachineFailed as error:
-            return self._told(Update(name, UpdateOutcome.FAILED, str(error)))
+            return self._report_result(Update(name, UpdateOutcome.FAILED, str(error)))
 
     def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
         """Check whether a node's readiness status shows that it runs the new release with its current settings."""
@@ -173,7 +175,7 @@ class Updater:
             status["answers"] and status["release"] == self.wheel.release and not (self.restart and status["changed"])
         )
 
-    async def _gets_ready(self, shell: Asks) -> bool:
+    async def _becomes_ready(self, shell: MachineConnection) -> bool:
         """Check whether a node that already runs the release becomes ready without a restart.
 
         For example, the node may only have been waiting for the voters.
@@ -191,12 +193,12 @@ class Updater:
         deadline = time.monotonic() + self.ready_s
         while True:
             try:
-                obstacle = why_not_restart(self.nodes[voter], await self.cluster.voter_states())
+                obstacle = restart_obstacle(self.nodes[voter], await self.cluster.voter_states())
             except MachineFailed as error:
                 obstacle = str(error)
             if not obstacle or time.monotonic() > deadline:
                 return obstacle
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _restart(self, name: str) -> Update:
         """Restart a node with the new release, and roll it back if it does not become ready."""
@@ -204,23 +206,23 @@ class Updater:
         try:
             shell = await self.connect(name)
         except MachineFailed as error:
-            return self._told(Update(name, UpdateOutcome.FAILED, str(error)))
+            return self._report_result(Update(name, UpdateOutcome.FAILED, str(error)))
         try:
             previous_release = ""
             try:
-                if await self._gets_ready(shell):
-                    return self._told(Update(name, UpdateOutcome.UNCHANGED, self.wheel.version))
+                if await self._becomes_ready(shell):
+                    return self._report_result(Update(name, UpdateOutcome.UNCHANGED, self.wheel.version))
                 previous_release = (await shell.ask("switch", release=new_release, restart=True))["before"]
                 await self._verify(name, shell, self.wheel.version)
             except MachineFailed as error:
-                return self._told(await self._roll_back(name, shell, previous_release, error))
+                return self._report_result(await self._roll_back(name, shell, previous_release, error))
             if previous_release == new_release:
-                return self._told(Update(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}"))
-            return self._told(Update(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
+                return self._report_result(Update(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}"))
+            return self._report_result(Update(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
         finally:
             await shell.close()
 
-    async def _verify(self, name: str, shell: Asks, version: str) -> None:
+    async def _verify(self, name: str, shell: MachineConnection, version: str) -> None:
         """Wait until the node is ready and the cluster sees it alive with the new release. Raises MachineFailed."""
         await wait_ready(shell, self.ready_s)
         node = self.nodes[name]
@@ -228,13 +230,13 @@ class Updater:
         while (reported := await self.cluster.release_of(node)) != version or not await self._is_current(node):
             if time.monotonic() > deadline:
                 raise MachineFailed(f"the cluster reports release {reported or 'none'} for {node}, expected {version}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _is_current(self, node: str) -> bool:
         """Check whether a voter has all committed entries. Return True for a node that is not a voter."""
-        return (await self.cluster.voter_states()).get(node, CURRENT) == CURRENT
+        return (await self.cluster.voter_states()).get(node, UP_TO_DATE_STATE) == UP_TO_DATE_STATE
 
-    async def _roll_back(self, name: str, shell: Asks, before: str, error: MachineFailed) -> Update:
+    async def _roll_back(self, name: str, shell: MachineConnection, before: str, error: MachineFailed) -> Update:
         if before in ("", self.wheel.release):
             return Update(name, UpdateOutcome.DOWN, f"{error}; there is no previous release to roll back to")
         try:

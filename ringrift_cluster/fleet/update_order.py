@@ -9,7 +9,7 @@ from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 
 #: The state of a voter that has all committed entries.
-CURRENT = "voter"
+UP_TO_DATE_STATE = "voter"
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class Rollout:
 
 def plan(fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Collection[str] = ()) -> Rollout:
     """Plan a rolling update. The leader is updated last, so that leadership changes only once."""
-    reasons = {view.name: _reason(view, only, skip) for view in fleet.machines}
+    reasons = {view.name: _skip_reason(view, only, skip) for view in fleet.machines}
     chosen = [view for view in fleet.machines if not reasons[view.name]]
     voters = sorted((view for view in chosen if view.votes), key=lambda view: (view.node_id == leader, view.name))
     unknown = dict.fromkeys(fleet.unknown, "no inventory entry; import the hosts file or run `fleet install`")
@@ -36,7 +36,7 @@ def plan(fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Col
     )
 
 
-def _reason(view: MachineView, only: Collection[str], skip: Collection[str]) -> str:
+def _skip_reason(view: MachineView, only: Collection[str], skip: Collection[str]) -> str:
     machine = view.machine
     if only and view.name not in only:
         return "not selected by --only"
@@ -60,13 +60,13 @@ def unknown_names(fleet: Fleet, names: Collection[str]) -> list[str]:
     return sorted(set(names) - {view.name for view in fleet.machines})
 
 
-def why_not_restart(voter: str, states: Mapping[str, str]) -> str:
+def restart_obstacle(voter: str, states: Mapping[str, str]) -> str:
     """Return the reason why a voter must not be restarted now, or an empty string if the others keep a majority.
 
     `states` has the state of every voter. With only one or two voters, the majority is always lost. The restart is then
     allowed if every other voter is up to date, and writes wait until the restart has finished.
     """
-    others = sum(state == CURRENT for name, state in states.items() if name != voter)
+    others = sum(state == UP_TO_DATE_STATE for name, state in states.items() if name != voter)
     majority = len(states) // 2 + 1
     needed = majority if len(states) > 2 else len(states) - 1
     if others >= needed:

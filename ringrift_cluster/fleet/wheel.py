@@ -53,7 +53,7 @@ def find(source: str) -> Wheel:
     """Return the wheel for a file path or a commit, or for the running code if `source` is empty. Raises NoWheel."""
     path = Path(source).expanduser()
     if not source:
-        return of_this_code()
+        return build_from_running_code()
     if source.endswith(".whl") or path.is_file():
         if not _NAME.fullmatch(path.name):
             raise NoWheel(
@@ -63,10 +63,10 @@ def find(source: str) -> Wheel:
             return Wheel(path.name, path.read_bytes())
         except OSError as error:
             raise NoWheel(f"cannot read {path}: {error.strerror}") from error
-    return of_commit(source, Path.cwd())
+    return build_from_commit(source, Path.cwd())
 
 
-def of_this_code(version: str = ringrift_cluster.__version__) -> Wheel:
+def build_from_running_code(version: str = ringrift_cluster.__version__) -> Wheel:
     """Build a wheel from the running code. Its dependency list comes from the installed package metadata."""
     try:
         distribution = importlib.metadata.distribution(PROJECT)
@@ -79,7 +79,7 @@ def of_this_code(version: str = ringrift_cluster.__version__) -> Wheel:
             if path.is_file() and "__pycache__" not in path.parts:
                 files[f"{folder.name}/{path.relative_to(folder).as_posix()}"] = path.read_bytes()
     init = "ringrift_cluster/__init__.py"
-    files[init] = _stamped(files[init].decode(), version).encode()
+    files[init] = _with_version(files[init].decode(), version).encode()
     info = f"ringrift_cluster-{version}.dist-info"
     metadata = re.sub(r"(?m)^Version: .*$", f"Version: {version}", distribution.read_text("METADATA") or "", count=1)
     files[f"{info}/METADATA"] = re.sub(r"(?m)^License-File: .*\n", "", metadata).encode()
@@ -98,7 +98,7 @@ def of_this_code(version: str = ringrift_cluster.__version__) -> Wheel:
     return Wheel(f"ringrift_cluster-{version}-py3-none-any.whl", buffer.getvalue())
 
 
-def of_commit(ref: str, checkout: Path) -> Wheel:
+def build_from_commit(ref: str, checkout: Path) -> Wheel:
     """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises NoWheel."""
     arguments = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
     try:
@@ -120,7 +120,7 @@ def of_commit(ref: str, checkout: Path) -> Wheel:
             shutil.copyfile(pins, Path(folder, PINS_FILE))
         text = init.read_text(encoding="utf-8")
         match = _VERSION.search(text)
-        init.write_text(_stamped(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
+        init.write_text(_with_version(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
         _run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
         return Wheel(path.name, path.read_bytes())
@@ -139,7 +139,7 @@ def _extract_files(tar: bytes, folder: Path) -> None:
                 path.write_bytes(content.read())
 
 
-def _stamped(text: str, version: str) -> str:
+def _with_version(text: str, version: str) -> str:
     return _VERSION.sub(f'__version__ = "{version}"', text, count=1)
 
 

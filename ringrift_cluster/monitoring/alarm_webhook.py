@@ -22,9 +22,9 @@ from statemachine.replica import Replica, ReplicaError
 
 log = logging.getLogger("ringrift.alerts")
 
-LOOK_S = 10.0
+POLL_INTERVAL_S = 10.0
 #: An alert must stay active or resolved for this long before it is sent, which suppresses flapping.
-SETTLE_S = 60.0
+DEBOUNCE_S = 60.0
 BACKOFF = Backoff(10.0, 600.0)
 
 
@@ -34,15 +34,15 @@ class Alert:
 
     sentence: str
     since_s: float
-    seen_s: float
+    last_seen_s: float
     told: bool = False
 
 
-def name_of(alarm: Alarm) -> str:
+def alert_name(alarm: Alarm) -> str:
     return f"{alarm.kind}/{alarm.work_type}" if alarm.work_type else alarm.kind
 
 
-class Alerts:
+class AlertNotifier:
     """Tracks alerts and sends changes to the webhook on each call to `poll`."""
 
     def __init__(
@@ -59,33 +59,33 @@ class Alerts:
         self._monotonic_s = monotonic_s
         self._webhook = webhook
         self._url = url
-        self._known: dict[str, Alert] = {}
-        self._pauses = BACKOFF.pauses()
-        self._next_s = 0.0
+        self._tracked: dict[str, Alert] = {}
+        self._retry_delays = BACKOFF.pauses()
+        self._next_attempt_s = 0.0
 
     async def run(self) -> None:
         # Use a separate HTTP client, because the node's shared client would send the node's token to the webhook.
         async with httpx.AsyncClient(timeout=10.0, trust_env=False) as http:
             while True:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
                 await self.poll(http)
 
     async def poll(self, http: httpx.AsyncClient) -> None:
         now_s = self._monotonic_s()
-        self._take(await self._present(), now_s)
-        if now_s < self._next_s:
+        self._update_tracked(await self._active_alerts(), now_s)
+        if now_s < self._next_attempt_s:
             return
-        for name, status in list(self._due(now_s)):
+        for name, status in list(self._due_notifications(now_s)):
             if not await self._send(http, name, status):
-                self._next_s = now_s + next(self._pauses)
+                self._next_attempt_s = now_s + next(self._retry_delays)
                 return
-            self._pauses = BACKOFF.pauses()
+            self._retry_delays = BACKOFF.pauses()
             if status == "resolved":
-                del self._known[name]
+                del self._tracked[name]
             else:
-                self._known[name].told = True
+                self._tracked[name].told = True
 
-    async def _present(self) -> dict[str, str]:
+    async def _active_alerts(self) -> dict[str, str]:
         """Return the messages of the active alerts that this node is responsible for sending, keyed by alert name."""
         status = self._replica.status()
         if status.leader_id is None:
@@ -100,25 +100,25 @@ class Alerts:
             state_alarms = (await self._replica.read(all_alarms)).value
         except ReplicaError:
             return voter_alerts
-        return voter_alerts | {name_of(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
+        return voter_alerts | {alert_name(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
 
-    def _take(self, active: Mapping[str, str], now_s: float) -> None:
+    def _update_tracked(self, active: Mapping[str, str], now_s: float) -> None:
         for name, message in active.items():
-            alert = self._known.setdefault(name, Alert(message, now_s, now_s))
-            alert.sentence, alert.seen_s = message, now_s
-        for name, alert in list(self._known.items()):
-            if not alert.told and alert.seen_s < now_s:
-                del self._known[name]
+            alert = self._tracked.setdefault(name, Alert(message, now_s, now_s))
+            alert.sentence, alert.last_seen_s = message, now_s
+        for name, alert in list(self._tracked.items()):
+            if not alert.told and alert.last_seen_s < now_s:
+                del self._tracked[name]
 
-    def _due(self, now_s: float) -> Iterator[tuple[str, str]]:
-        for name, alert in self._known.items():
-            if not alert.told and now_s - alert.since_s >= SETTLE_S:
+    def _due_notifications(self, now_s: float) -> Iterator[tuple[str, str]]:
+        for name, alert in self._tracked.items():
+            if not alert.told and now_s - alert.since_s >= DEBOUNCE_S:
                 yield name, "firing"
-            elif alert.told and now_s - alert.seen_s >= SETTLE_S:
+            elif alert.told and now_s - alert.last_seen_s >= DEBOUNCE_S:
                 yield name, "resolved"
 
     async def _send(self, http: httpx.AsyncClient, name: str, status: str) -> bool:
-        replica_status, message = self._replica.status(), self._known[name].sentence
+        replica_status, message = self._replica.status(), self._tracked[name].sentence
         prefix = "resolved: " if status == "resolved" else ""
         body = {
             "status": status,

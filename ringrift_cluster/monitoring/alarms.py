@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import Reasons
-from ringrift_cluster.monitoring.kept import Kept
+from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.late_work import late_work
 from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
@@ -17,17 +17,17 @@ def all_alarms(state: State) -> tuple[Alarm, ...]:
     return (*late_work(state), *current.alarms(state), *idle_gpus.alarms(state))
 
 
-class Worries(NamedTuple):
+class AlertSummary(NamedTuple):
     #: The reason why no jobs are running although work items are pending.
     stalled: Why | None
     alarms: tuple[Alarm, ...]
 
 
-class KnownWorries:
+class AlertSummaryCache:
     """A short-lived cache of the active alerts and of the reason why the work queue is stalled."""
 
     def __init__(self) -> None:
-        self._kept = Kept[Worries]()
+        self._cache = TtlCache[AlertSummary]()
 
-    def of(self, state: State) -> Worries:
-        return self._kept.get(state, "", lambda: Worries(Reasons(state).stalled(), all_alarms(state)))
+    def of(self, state: State) -> AlertSummary:
+        return self._cache.get(state, "", lambda: AlertSummary(Reasons(state).stalled(), all_alarms(state)))

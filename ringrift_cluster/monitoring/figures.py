@@ -16,7 +16,7 @@ MAX_NODES = 250
 MAX_CONFIGS = 64
 
 
-def figures(state: State) -> dict[str, float]:
+def state_metrics(state: State) -> dict[str, float]:
     """Return the metrics that can be read directly from the cluster state. Runs in O(nodes + active jobs)."""
     overview = queries.overview(state)
     metrics: dict[str, float] = {
@@ -34,11 +34,11 @@ def figures(state: State) -> dict[str, float]:
         metrics["gpus"] += len(peer.facts.gpus)
         metrics["gpus_busy"] += len({gpu for job in job_ids for gpu in state.jobs[job].gpus})
         if position < MAX_NODES and peer.status is not PeerStatus.DEAD:
-            metrics |= {f"node/{name}/{key}": value for key, value in _of_machine(peer, len(job_ids)).items()}
+            metrics |= {f"node/{name}/{key}": value for key, value in _node_metrics(peer, len(job_ids)).items()}
     return metrics
 
 
-def _of_machine(peer: Peer, jobs: int) -> dict[str, float]:
+def _node_metrics(peer: Peer, jobs: int) -> dict[str, float]:
     facts = peer.facts
     metrics: dict[str, float] = {"jobs": jobs}
     if facts.disk_bytes:
@@ -57,17 +57,17 @@ def totals(state: State) -> dict[str, int]:
     return {**games, "games_per_hour": sum(row.games for row in state.totals.values())}
 
 
-def growth(before: Mapping[str, int], now: Mapping[str, int], minutes: int) -> dict[str, float]:
+def hourly_rates(before: Mapping[str, int], now: Mapping[str, int], minutes: int) -> dict[str, float]:
     """Return the increase of each counter, scaled to a rate per hour."""
     return {name: (value - before.get(name, 0)) * 60 / minutes for name, value in now.items()}
 
 
-def counter_of(rate: str) -> str:
+def counter_series_name(rate: str) -> str:
     """Return the name of the cumulative counter series from which the hourly `rate` series is derived."""
     return rate.replace("_per_hour", "", 1)
 
 
-def strength(champions: Mapping[str, Ranking]) -> dict[str, float]:
+def champion_rating_metrics(champions: Mapping[str, Ranking]) -> dict[str, float]:
     """Return the Elo rating and standard error of each game config's champion as metrics."""
     metrics: dict[str, float] = {}
     for config, ranking in champions.items():

@@ -8,12 +8,19 @@ from collections.abc import Callable
 
 import psutil
 
-from executors.storage.disk_errors import DiskTrouble
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.figures import MAX_CONFIGS, counter_of, figures, growth, strength, totals
+from ringrift_cluster.monitoring.figures import (
+    MAX_CONFIGS,
+    champion_rating_metrics,
+    counter_series_name,
+    hourly_rates,
+    state_metrics,
+    totals,
+)
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.ratings import Ratings
-from statemachine.evaluation.elo import champion_among, table_of
+from statemachine.evaluation.elo import champion_among, config_results
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
@@ -21,8 +28,8 @@ from statemachine.tallies import ConfigResults
 
 log = logging.getLogger("ringrift.history")
 
-TRENDS_EVERY_MIN = 5
-READY_EVERY_S = 0.5
+TREND_CHECK_INTERVAL_MIN = 5
+READY_POLL_INTERVAL_S = 0.5
 
 
 class HistoryRecorder:
@@ -36,7 +43,7 @@ class HistoryRecorder:
         self._store = store
         self._totals: dict[str, int] = {}
         self._totals_min = 0
-        self._looked_min = 0
+        self._last_trend_check_min = 0
 
     async def run(self) -> None:
         """Record metrics every minute, starting once the replica has caught up and its counters are current."""
@@ -45,29 +52,29 @@ class HistoryRecorder:
             ready = ready or self._replica.status().ready
             if ready:
                 await self.note()
-            await asyncio.sleep(MINUTE_S - self._wall_ms() / 1000 % MINUTE_S if ready else READY_EVERY_S)
+            await asyncio.sleep(MINUTE_S - self._wall_ms() / 1000 % MINUTE_S if ready else READY_POLL_INTERVAL_S)
 
     async def note(self) -> None:
         """Record the current metrics. Skip this minute if the cluster state is unavailable or the disk is full."""
         minute = self._wall_ms() // (1000 * MINUTE_S)
         try:
-            values = await self._figures(minute)
+            values = await self._collect_metrics(minute)
             await asyncio.to_thread(self._store.add, minute, values)
-            if minute - self._looked_min >= TRENDS_EVERY_MIN:
-                self._looked_min = minute
+            if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
+                self._last_trend_check_min = minute
                 self.alarms = await asyncio.to_thread(self._trends, minute)
-        except (ReplicaError, DiskTrouble) as error:
+        except (ReplicaError, DiskError) as error:
             log.warning("event=history_not_written reason=%s", error)
 
-    async def _figures(self, minute: int) -> dict[str, float]:
+    async def _collect_metrics(self, minute: int) -> dict[str, float]:
         def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
             champions = list(state.index.champions)[:MAX_CONFIGS]
-            return figures(state), totals(state), [table_of(state, name) for name in champions]
+            return state_metrics(state), totals(state), [config_results(state, name) for name in champions]
 
         metrics, current_totals, tables = (await self._replica.read(read_metrics)).value
         if self._totals and minute > self._totals_min:
-            metrics |= growth(self._totals, current_totals, minute - self._totals_min)
-            new_counters = {counter_of(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
+            metrics |= hourly_rates(self._totals, current_totals, minute - self._totals_min)
+            new_counters = {counter_series_name(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
             await asyncio.to_thread(self._store.add, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
         champion_rankings = {table.config: champion_among(await self._ratings.of(table)) for table in tables}
@@ -79,10 +86,10 @@ class HistoryRecorder:
             f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
             f"{node_prefix}/memory_free": psutil.virtual_memory().available,
         }
-        counters = {counter_of(name): value for name, value in current_totals.items()}
-        return {**metrics, **counters, **strength(champions), **local_metrics}
+        counters = {counter_series_name(name): value for name, value in current_totals.items()}
+        return {**metrics, **counters, **champion_rating_metrics(champions), **local_metrics}
 
     def _trends(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
-        day = self._store.read(trends.DAILY, minute - trends.DAY_MIN, minute, 60)
+        day = self._store.read(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
         return trends.warnings(recent, day)

@@ -15,18 +15,18 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from pathlib import Path
 
-from executors.storage.disk_errors import is_damage, trouble_with
+from executors.storage.disk_errors import diagnose_error, is_corruption
 
 log = logging.getLogger("ringrift.history")
 
 MINUTE_S = 60
 #: An unchanged value is rewritten at this interval, so a longer gap between samples means that data is missing.
-REPEAT_MIN = 10
+REWRITE_INTERVAL_MIN = 10
 #: Retention period: one week, plus enough to retain the sample that is valid at the start of that week.
-KEEP_MIN = 7 * 24 * 60 + REPEAT_MIN
+RETENTION_MIN = 7 * 24 * 60 + REWRITE_INTERVAL_MIN
 #: If the database exceeds this size, less than one week of history is retained.
 MAX_BYTES = 64 * 1024 * 1024
-PRUNE_EVERY_MIN = 60
+PRUNE_INTERVAL_MIN = 60
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS series (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
@@ -59,13 +59,13 @@ class HistoryStore:
                 self._ids[name] = db.execute("SELECT id FROM series WHERE name = ?", (name,)).fetchone()[0]
             rows = [(self._ids[name], minute, value) for name, value in due_values.items()]
             db.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?)", rows)
-            if minute - self._pruned_min >= PRUNE_EVERY_MIN:
+            if minute - self._pruned_min >= PRUNE_INTERVAL_MIN:
                 self._prune(db, minute)
         self._written |= {name: (value, minute) for name, value in due_values.items()}
 
     def _is_due(self, name: str, value: float, minute: int) -> bool:
         last_value, last_minute = self._written.get(name, (None, 0))
-        return value != last_value or not 0 <= minute - last_minute < REPEAT_MIN
+        return value != last_value or not 0 <= minute - last_minute < REWRITE_INTERVAL_MIN
 
     def read(
         self, names_or_patterns: Iterable[str], begin_min: int, end_min: int, step_min: int, max_values: int = 10**9
@@ -87,9 +87,9 @@ class HistoryStore:
             for name in names:
                 rows = db.execute(
                     "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
-                    (self._ids[name], begin_min - REPEAT_MIN, end_min),
+                    (self._ids[name], begin_min - REWRITE_INTERVAL_MIN, end_min),
                 ).fetchall()
-                series[name] = means(rows, begin_min, end_min, step_min)
+                series[name] = step_means(rows, begin_min, end_min, step_min)
             return series
 
     def counts(self, counters: Iterable[str], minute: int) -> dict[str, int]:
@@ -106,16 +106,16 @@ class HistoryStore:
                 try:
                     db = self._connect()
                 except sqlite3.DatabaseError as error:
-                    if not is_damage(error):
+                    if not is_corruption(error):
                         raise
                     self._remove(error)
                     db = self._connect()
                 with closing(db), db:
                     yield db
             except (sqlite3.Error, OSError) as error:
-                if is_damage(error):
+                if is_corruption(error):
                     self._remove(error)  # The next call creates a new database.
-                raise trouble_with(self._path, error) from error
+                raise diagnose_error(self._path, error) from error
 
     def _remove(self, damage: Exception) -> None:
         log.warning("event=history_replaced file=%s reason=%s", self._path, damage)
@@ -138,9 +138,9 @@ class HistoryStore:
 
     def _prune(self, db: sqlite3.Connection, minute: int) -> None:
         """Delete samples older than the retention period, and more if the database exceeds its size limit."""
-        retention_min = KEEP_MIN
+        retention_min = RETENTION_MIN
         self._delete_before(db, minute - retention_min)
-        while retention_min > PRUNE_EVERY_MIN and self._used_bytes(db) > self._max_bytes:
+        while retention_min > PRUNE_INTERVAL_MIN and self._used_bytes(db) > self._max_bytes:
             retention_min //= 2
             self._delete_before(db, minute - retention_min)
         for name, series in list(self._ids.items()):
@@ -171,15 +171,15 @@ def _count_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
         0.0,
     )
     _, after = db.execute(f"{query} > ? ORDER BY minute LIMIT 1", (series, minute)).fetchone() or (0, None)
-    return before if minute - sample_min <= REPEAT_MIN or before == after else None
+    return before if minute - sample_min <= REWRITE_INTERVAL_MIN or before == after else None
 
 
-def means(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
+def step_means(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
     """Return the time-weighted mean for each step. A sample is valid until the next one, for at most 10 minutes."""
     count = max(-(-(end_min - begin_min) // step_min), 0)
     sums, minutes = [0.0] * count, [0] * count
     for (sample_min, value), (next_sample_min, _) in pairwise([*rows, (end_min, 0.0)]):
-        first, last = max(sample_min, begin_min), min(next_sample_min, sample_min + REPEAT_MIN, end_min)
+        first, last = max(sample_min, begin_min), min(next_sample_min, sample_min + REWRITE_INTERVAL_MIN, end_min)
         while first < last:
             step = (first - begin_min) // step_min
             until = min(begin_min + (step + 1) * step_min, last)

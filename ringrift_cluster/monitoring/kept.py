@@ -8,30 +8,30 @@ from typing import Generic, TypeVar
 from statemachine.state import State
 
 #: Caching is disabled in clusters with at most this many nodes.
-SMALL = 20
-#: Base time to live (TTL) of a cached result, and the additional TTL for each node above `SMALL`.
-KEPT_MS, MORE_MS = 2_000, 25
+MAX_UNCACHED_NODES = 20
+#: Base time to live (TTL) of a cached result, and the additional TTL for each node above `MAX_UNCACHED_NODES`.
+BASE_TTL_MS, TTL_PER_NODE_MS = 2_000, 25
 
 T = TypeVar("T")
 
 
-class Kept(Generic[T]):
+class TtlCache(Generic[T]):
     """Caches the latest result for each key, with a time to live (TTL) measured on the cluster clock.
 
     `times` is a multiplier for the default TTL, which is the TTL used for alerts.
     """
 
     def __init__(self, times: int = 1) -> None:
-        self._times = times
-        self._last: dict[str, tuple[int, T]] = {}
+        self._ttl_factor = times
+        self._entries: dict[str, tuple[int, T]] = {}
 
     def get(self, state: State, key: str, compute: Callable[[], T]) -> T:
         """Return the cached result for the key, recomputing it if it is missing or has expired."""
-        extra_nodes = len(state.peers) - SMALL
-        ttl_ms = self._times * (KEPT_MS + MORE_MS * extra_nodes) if extra_nodes > 0 else 0
-        cached = self._last.get(key)
+        extra_nodes = len(state.peers) - MAX_UNCACHED_NODES
+        ttl_ms = self._ttl_factor * (BASE_TTL_MS + TTL_PER_NODE_MS * extra_nodes) if extra_nodes > 0 else 0
+        cached = self._entries.get(key)
         if cached is not None and 0 <= state.now_ms - cached[0] < ttl_ms:
             return cached[1]
         result = compute()
-        self._last[key] = state.now_ms, result
+        self._entries[key] = state.now_ms, result
         return result

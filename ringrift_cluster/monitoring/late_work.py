@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringrift_cluster.diagnostics.why import MAX_ITEMS, Reasons, at_best
-from ringrift_cluster.scheduler.placement import LONG_MS
+from ringrift_cluster.diagnostics.why import MAX_ITEMS, Reasons, as_healthy
+from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine.alarms.current import MAX_EXPLAINED
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.eligibility import item_obstacle, placement_obstacle
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: A game config is starved if its work waits for this multiple of `timing.alarm_after_ms` while other configs run.
 STARVED_FACTOR = 10
@@ -22,17 +22,17 @@ STARVED_FACTOR = 10
 def late_work(state: State) -> tuple[Alarm, ...]:
     """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
     reasons = Reasons(state)
-    alarms = (*_stalled(state, reasons), *_starved(state, reasons))
-    return () if state.cluster.paused else (*alarms, *_without_program(state))
+    alarms = (*_stalled_alarms(state, reasons), *_starvation_alarms(state, reasons))
+    return () if state.cluster.paused else (*alarms, *_missing_program_alarms(state))
 
 
-def _without_program(state: State) -> Iterator[Alarm]:
+def _missing_program_alarms(state: State) -> Iterator[Alarm]:
     """Yield an alert for job templates whose source tree, program or project version is not on any node."""
     unrunnable = []
     for name in state.templates() if state.index.lacking else ():
-        if missing := lacked_of(state, name):
+        if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
-            obstacles = [placement_obstacle(at_best(entry), "", needs, (), state.limits, missing) for entry in peers]
+            obstacles = [placement_obstacle(as_healthy(entry), "", needs, (), state.limits, missing) for entry in peers]
             reason = next((entry.detail for entry in obstacles if entry is not None and entry.code == "program"), "")
             if reason and None not in obstacles:
                 unrunnable.append((name, reason))
@@ -43,17 +43,17 @@ def _without_program(state: State) -> Iterator[Alarm]:
         yield Alarm.of("no_program", len(unrunnable), text, f": {reason}")
 
 
-def _stalled(state: State, reasons: Reasons) -> list[Alarm]:
+def _stalled_alarms(state: State, reasons: Reasons) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.live_by_type()
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
     for work_type, _, group in state.index.groups():
-        item = None if active_by_type.get(work_type) else _could_run(state, group.queue)
+        item = None if active_by_type.get(work_type) else _first_runnable_item(state, group.queue)
         if item is None:
             continue
         counts[work_type] += group.counts[WorkStatus.PENDING]
-        if _is_late(state, item, reasons):
+        if _is_overdue(state, item, reasons):
             oldest = oldest_by_type.setdefault(work_type, item)
             if item.ready_at_ms < oldest.ready_at_ms:
                 oldest_by_type[work_type] = item
@@ -64,11 +64,11 @@ def _stalled(state: State, reasons: Reasons) -> list[Alarm]:
     ]
 
 
-def _starved(state: State, reasons: Reasons) -> Iterator[Alarm]:
+def _starvation_alarms(state: State, reasons: Reasons) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.live_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
-    items = [item for group in groups if (item := _could_run(state, group.queue)) is not None]
+    items = [item for group in groups if (item := _first_runnable_item(state, group.queue)) is not None]
     overdue = [
         item for item in items if state.now_ms - item.ready_at_ms >= STARVED_FACTOR * state.timing.alarm_after_ms
     ]
@@ -79,7 +79,7 @@ def _starved(state: State, reasons: Reasons) -> Iterator[Alarm]:
             f"game configs whose work is waiting while other configs run: {len(overdue)}; the longest wait is "
             f"{waited_ms // 60_000} min, for {spec.work_type} of {spec.config or 'no config'}"
         )
-        explanation = reasons.of_item(item)
+        explanation = reasons.explain_item(item)
         yield Alarm.of(
             "starved",
             len(overdue),
@@ -91,7 +91,7 @@ def _starved(state: State, reasons: Reasons) -> Iterator[Alarm]:
         )
 
 
-def _could_run(state: State, queue: Iterable[tuple[int, int, str]]) -> Work | None:
+def _first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]]) -> Work | None:
     """Return the first runnable item in a queue. Earlier items may be blocked on other items indefinitely."""
     for _, _, name in islice(queue, MAX_ITEMS):
         item = state.work[name]
@@ -100,16 +100,18 @@ def _could_run(state: State, queue: Iterable[tuple[int, int, str]]) -> Work | No
     return None
 
 
-def _is_late(state: State, item: Work, reasons: Reasons) -> bool:
-    """Return whether an item is overdue. An item that only yields to more urgent work may wait `LONG_MS` longer."""
+def _is_overdue(state: State, item: Work, reasons: Reasons) -> bool:
+    """Return whether an item is overdue. An item that only yields to more urgent work may wait
+    `STARVATION_THRESHOLD_MS` longer.
+    """
     overdue_ms = state.now_ms - item.ready_at_ms - state.timing.alarm_after_ms
-    return overdue_ms >= 0 and (overdue_ms >= LONG_MS or not reasons.lets_others_pass(item))
+    return overdue_ms >= 0 and (overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_behind_urgent_work(item))
 
 
 def _stalled_alarm(state: State, item: Work, count: int, reasons: Reasons | None) -> Alarm:
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"
-    explanation = reasons.of_item(item) if reasons else None
+    explanation = reasons.explain_item(item) if reasons else None
     details, wait_reasons = (f"; {item.work}: {explanation.sentence}", explanation.reasons) if explanation else ("", ())
     return Alarm.of("stalled", count, text, details, work_type=work_type, waited_ms=waited_ms, reasons=wait_reasons)

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.experiments.branch_results import Pool
+from ringrift_cluster.controllers.experiments.branch_results import RatingPool
 from statemachine.evaluation.elo import PINNED, models_among, rankings
 from statemachine.query_results import Ranking
 from statemachine.tallies import ConfigResults
@@ -16,7 +16,7 @@ from statemachine.tallies import ConfigResults
 INTERVAL_ERROR = 0.05
 
 
-class Fit(NamedTuple):
+class RatingFit(NamedTuple):
     """The fitted ratings of one game config or match plan.
 
     `all` lists every player, best first. `models` lists each model with its most-played settings, by generation.
@@ -32,15 +32,15 @@ class Ratings:
     """Caches the latest rating fit of each game config or match plan, with the results that it was computed from."""
 
     def __init__(self) -> None:
-        self._fits: dict[str, tuple[ConfigResults, Fit]] = {}
+        self._fits: dict[str, tuple[ConfigResults, RatingFit]] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._pools: dict[str, Pool] = {}
+        self._pools: dict[str, RatingPool] = {}
 
     async def of(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
         """Return the ratings of all players in one game config or match plan."""
         return (await self.fit(table, pinned)).all
 
-    async def fit(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> Fit:
+    async def fit(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> RatingFit:
         """Fit the ratings in a worker thread, unless they are cached. Concurrent callers share one computation."""
         async with self._locks[table.config]:
             cached = self._fits.get(table.config)
@@ -50,15 +50,15 @@ class Ratings:
             self._fits[table.config] = (table, fitted)
             return fitted
 
-    def pool(self, table: ConfigResults) -> Pool:
+    def pool(self, table: ConfigResults) -> RatingPool:
         """Return the combined ratings of a game config and its experiment branches, which are fitted on demand."""
         cached = self._pools.get(table.config)
         if cached is None or cached.table is not table:
-            cached = self._pools[table.config] = Pool(table)
+            cached = self._pools[table.config] = RatingPool(table)
         return cached
 
 
-def _fit(table: ConfigResults, pinned: Mapping[str, float]) -> Fit:
+def _fit(table: ConfigResults, pinned: Mapping[str, float]) -> RatingFit:
     all_rankings, model_records = rankings(table, pinned), table.models
     models = [ranking for ranking in models_among(all_rankings) if ranking.model in model_records]
     models.sort(key=lambda ranking: (ranking.generation, model_records[ranking.model].created_at_ms))
@@ -66,4 +66,4 @@ def _fit(table: ConfigResults, pinned: Mapping[str, float]) -> Fit:
     champions.sort(
         key=lambda ranking: (model_records[ranking.model].promoted_at_ms, model_records[ranking.model].created_at_ms)
     )
-    return Fit(all_rankings, models, champions)
+    return RatingFit(all_rankings, models, champions)

@@ -13,24 +13,24 @@ STEP_MIN = 10
 WINDOW_MIN = 180
 DAY_MIN = 24 * 60
 #: Raise an alert if disk space or memory is projected to run out within this many hours.
-AHEAD_H = 4.0
+FORECAST_HORIZON_H = 4.0
 #: Minimum number of samples required to fit a trend line.
-MIN_VALUES = 6
+MIN_SAMPLES = 6
 #: Raise an alert if the queue has grown by at least this many items and has at least doubled.
-MIN_GROWTH = 20
+MIN_QUEUE_GROWTH = 20
 #: Raise an alert if a champion's rating falls this far, and three standard errors, below its 24-hour peak.
-MIN_FALL = 30.0
+MIN_ELO_DECLINE = 30.0
 
 Series = Mapping[str, Sequence[float | None]]
 PATTERNS = ("node/*/disk_free", "node/*/memory_free", "pending")
-DAILY = ("elo/*", "elo_error/*")
+DAILY_PATTERNS = ("elo/*", "elo_error/*")
 GIB = 2**30
 
 
 def hours_left(values: Sequence[float | None]) -> float | None:
     """Return the hours until a linear trend of the values reaches zero, or None if they are not falling steadily."""
     points = [(n * STEP_MIN / 60, value) for n, value in enumerate(values) if value is not None]
-    if len(points) < MIN_VALUES or points[-1][1] <= 0:
+    if len(points) < MIN_SAMPLES or points[-1][1] <= 0:
         return None
     hours, samples = zip(*points, strict=True)
     slope = float(linear_regression(hours, samples).slope)
@@ -43,10 +43,10 @@ def hours_left(values: Sequence[float | None]) -> float | None:
 
 def warnings(recent: Series, day: Series) -> tuple[Alarm, ...]:
     """Return the alerts for predicted problems, most urgent first."""
-    return (*_exhausted(recent), *_growing(recent.get("pending", ())), *_weaker(day))
+    return (*_exhaustion_alarms(recent), *_queue_growth_alarms(recent.get("pending", ())), *_rating_decline_alarms(day))
 
 
-def _exhausted(recent: Series) -> Iterator[Alarm]:
+def _exhaustion_alarms(recent: Series) -> Iterator[Alarm]:
     for metric, kind, advice in (
         ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
         ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
@@ -54,7 +54,7 @@ def _exhausted(recent: Series) -> Iterator[Alarm]:
         forecasts = {
             name.split("/", 1)[1].rpartition("/")[0]: (hours, values[-1] or 0)
             for name, values in recent.items()
-            if name.endswith(f"/{metric}") and (hours := hours_left(values)) is not None and hours <= AHEAD_H
+            if name.endswith(f"/{metric}") and (hours := hours_left(values)) is not None and hours <= FORECAST_HORIZON_H
         }
         if forecasts:
             soonest_node = min(forecasts, key=lambda name: forecasts[name][0])
@@ -68,21 +68,21 @@ def _exhausted(recent: Series) -> Iterator[Alarm]:
             yield Alarm.of(kind, len(forecasts), text, f"; {advice}{other_nodes_note}")
 
 
-def _growing(pending: Sequence[float | None]) -> Iterator[Alarm]:
+def _queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm]:
     """Yield an alert if the work queue grew in every 30-minute interval of the window."""
     samples = [value for value in pending if value is not None]
     if len(samples) < WINDOW_MIN // STEP_MIN:
         return
     half_hour_means = [sum(samples[n : n + 3]) / 3 for n in range(0, len(samples) - 2, 3)]
     first, last = half_hour_means[0], half_hour_means[-1]
-    if all(b > a for a, b in pairwise(half_hour_means)) and last >= max(2 * first, first + MIN_GROWTH):
+    if all(b > a for a, b in pairwise(half_hour_means)) and last >= max(2 * first, first + MIN_QUEUE_GROWTH):
         text = (
             f"the work queue keeps growing: pending items rose from {first:.0f} to {last:.0f} in {WINDOW_MIN // 60} h"
         )
         yield Alarm.of("queue_growing", round(last), text, "; add machines or submit less work")
 
 
-def _weaker(day: Series) -> Iterator[Alarm]:
+def _rating_decline_alarms(day: Series) -> Iterator[Alarm]:
     """Yield an alert for champions whose rating is significantly below the peak of the last 24 hours."""
     declines = []
     for name, values in day.items():
@@ -94,7 +94,7 @@ def _weaker(day: Series) -> Iterator[Alarm]:
             (value for value in reversed(day.get(f"elo_error/{config}", ())) if value is not None), 0.0
         )
         decline = max(ratings) - ratings[-1]
-        if decline >= max(MIN_FALL, 3 * standard_error):
+        if decline >= max(MIN_ELO_DECLINE, 3 * standard_error):
             declines.append((decline, config, ratings[-1]))
     if declines:
         decline, config, current_elo = max(declines)

@@ -21,7 +21,7 @@ log = logging.getLogger("ringrift.node")
 
 #: File in the data directory that stores the last working value of `bind`. It is empty if none has worked.
 LAST_BIND_FILE = "last-bind"
-RETRY_S = 1.0
+RETRY_INTERVAL_S = 1.0
 #: The reason for the wait is logged again after this many attempts.
 LOG_EVERY = 60
 
@@ -78,7 +78,7 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
                 log.error("event=address_missing detail=%s", message)
             attempts += 1
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(shutdown.wait(), RETRY_S)
+                await asyncio.wait_for(shutdown.wait(), RETRY_INTERVAL_S)
             if await asyncio.to_thread(_has_address, config.bind, all_addresses):
                 break
     parent.cancel()

@@ -24,11 +24,11 @@ from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.api.authorizer import proof
 from ringrift_cluster.client.errors import problem_of
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
-from ringrift_cluster.config.members import urls_in_log
+from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.voters import describe_refusal
-from ringrift_cluster.protocol.http_errors import describe_error, text_of
+from ringrift_cluster.protocol.http_errors import describe_error, safe_error_text
 from ringrift_cluster.protocol.tokens import Joining
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
@@ -39,11 +39,11 @@ from statemachine.types import Scope
 log = logging.getLogger("ringrift.credentials")
 
 #: Interval at which a node checks that its token is still valid.
-CHECK_S = 15.0
-RETRY_S = 0.5
+TOKEN_CHECK_INTERVAL_S = 15.0
+TOKEN_RETRY_INTERVAL_S = 0.5
 JOIN_TIMEOUT_S = 5.0
 #: Initial and maximum delay before retrying the join request on all voters.
-JOIN_PAUSE_S, LONGEST_PAUSE_S = 2.0, 15.0
+JOIN_PAUSE_S, MAX_JOIN_PAUSE_S = 2.0, 15.0
 
 
 class JoinRefused(Exception):  # noqa: N818 - an expected outcome
@@ -68,12 +68,12 @@ class NodeAuth(httpx.Auth):
         requires_tls: bool = False,
         may_borrow: Callable[[str], bool] = lambda owner: True,
     ) -> None:
-        self._may_borrow = may_borrow
+        self._allows_named_token = may_borrow
         self._requires_tls = requires_tls
         self._node_id = node_id
         self._root = root
         self._own = own
-        self._fresh = fresh_secret()
+        self._pending_secret = generate_secret()
         self._voters = self._origins(voters)
         #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
         self.owner = ""
@@ -99,7 +99,7 @@ class NodeAuth(httpx.Auth):
             if trusted and (token := self._own or self._root):
                 request.headers["authorization"] = f"Bearer {token}"
             elif self._own:
-                request.headers["authorization"] = proof(self._node_id, hash_of(self._own), request.url.path)
+                request.headers["authorization"] = proof(self._node_id, hash_secret(self._own), request.url.path)
         yield request
 
     def _origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
@@ -109,7 +109,7 @@ class NodeAuth(httpx.Auth):
         """Keep this node's token valid and its list of voters up to date, until cancelled."""
         while True:
             valid = await self._ensure_token(replica)
-            await asyncio.sleep(CHECK_S if valid else RETRY_S)
+            await asyncio.sleep(TOKEN_CHECK_INTERVAL_S if valid else TOKEN_RETRY_INTERVAL_S)
 
     async def _ensure_token(self, replica: Replica) -> bool:
         """Return whether this node's token is valid, and propose a new one if it is not.
@@ -119,25 +119,25 @@ class NodeAuth(httpx.Auth):
         state = replica.live_state()
         if state is None or not replica.status().ready:
             return False
-        self._voters |= self._origins(urls_in_log(state).values())
+        self._voters |= self._origins(voter_urls_from_state(state).values())
         if self._root is None:
             return True
-        named_token = state.index.tokens.get(hash_of(self._root))
+        named_token = state.index.tokens.get(hash_secret(self._root))
         self.owner = named_token.name if named_token is not None else ""
-        if self.owner and not self._may_borrow(self.owner):
+        if self.owner and not self._allows_named_token(self.owner):
             return False
         node_token = state.tokens.get(node_token_name(self._node_id))
-        if node_token is not None and node_token.sha256 == hash_of(self._fresh):
+        if node_token is not None and node_token.sha256 == hash_secret(self._pending_secret):
             if not node_token.ended:
-                self._own = self._fresh
+                self._own = self._pending_secret
                 return True
             # The token was revoked or has expired. The configured token authorizes this node to create a new one.
-            self._own, self._fresh = None, fresh_secret()
+            self._own, self._pending_secret = None, generate_secret()
         commands: list[CreateToken | RevokeToken] = []
         if node_token is not None and not node_token.ended:
             commands.append(RevokeToken(node_token.name, "its node was started anew"))
         name = node_token_name(self._node_id)
-        commands.append(CreateToken(name, Scope.NODE, hash_of(self._fresh), self._node_id))
+        commands.append(CreateToken(name, Scope.NODE, hash_secret(self._pending_secret), self._node_id))
         try:
             proposed = await replica.propose([encode_command(command) for command in commands])
         except ReplicaError as error:
@@ -179,9 +179,9 @@ async def join_cluster(
     pending_path = data_dir / f"{FILE}.draft"
     # Write the secret to disk before sending its hash, so that a retry after a crash sends the same request.
     secret = _read_or_create(pending_path)
-    body = msgspec.json.encode(Joining(node_id, hash_of(secret)))
+    body = msgspec.json.encode(Joining(node_id, hash_secret(secret)))
     headers = httpx.Headers({"authorization": f"Bearer {token}", "content-type": "application/json"}, encoding="utf-8")
-    pauses = Backoff(JOIN_PAUSE_S, LONGEST_PAUSE_S).pauses(random.Random())
+    pauses = Backoff(JOIN_PAUSE_S, MAX_JOIN_PAUSE_S).pauses(random.Random())
     logged_reasons: set[str] = set()
 
     def report_failure(voter: str, reason: str, message: str) -> None:
@@ -197,7 +197,7 @@ async def join_cluster(
             try:
                 response = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
             except httpx.HTTPError as error:
-                report_failure(voter, text_of(error), f"voter {voter} is unreachable ({describe_error(error)})")
+                report_failure(voter, safe_error_text(error), f"voter {voter} is unreachable ({describe_error(error)})")
                 continue
             problem = problem_of(response.status_code, response.content)
             is_final = response.status_code in (400, 403, 409) or problem.code == "token_over"
@@ -238,7 +238,7 @@ def _read_or_create(path: Path) -> str:
             return existing
     except FileNotFoundError:
         pass
-    secret = fresh_secret()
+    secret = generate_secret()
     path.unlink(missing_ok=True)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
         file.write(f"{secret}\n")

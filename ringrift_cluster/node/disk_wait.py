@@ -10,9 +10,9 @@ import signal
 import socket
 import sys
 
-from executors.storage.disk_errors import DiskTrouble, find_trouble
-from ringrift_cluster.api.context import ShutdownOrder
-from ringrift_cluster.api.unjoined import answer_while_waiting
+from executors.storage.disk_errors import DiskError, probe_disk
+from ringrift_cluster.api.context import ShutdownRequest
+from ringrift_cluster.api.unjoined import serve_while_waiting
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.lifecycle import NodeShutdown, on_hangup, watch_parent
 from ringrift_cluster.security.tls import Tls
@@ -20,19 +20,21 @@ from ringrift_cluster.security.tls import Tls
 log = logging.getLogger("ringrift.node")
 
 #: Interval between checks of the disk.
-LOOK_S = 2.0
+POLL_INTERVAL_S = 2.0
 #: Restart delay after running out of file descriptors. A waiting node uses few, so only a restart tests the limit.
-HANDLES_S = 30.0
+DESCRIPTOR_RETRY_S = 30.0
 #: Free space required for a restart. With less, the node would soon stall again.
-ROOM_BYTES = 16 << 20
+MIN_FREE_BYTES = 16 << 20
 
 
-async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: str, disk_error: DiskTrouble) -> bool:
+async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: str, disk_error: DiskError) -> bool:
     """Wait until the node can restart. Return False if a shutdown is requested first. Raises TlsError.
 
     `failure` describes the operation that failed. The node has no files open while it waits, so they can be inspected.
     """
-    message = f"{failure}; the node will resume automatically once this is fixed and {ROOM_BYTES >> 20} MiB are free"
+    message = (
+        f"{failure}; the node will resume automatically once this is fixed and {MIN_FREE_BYTES >> 20} MiB are free"
+    )
     log.error("event=disk_waits detail=%s", message)
     sys.stderr.write(f"ringrift-node: {message}\n")
     shutdown = NodeShutdown(stop_jobs=False)
@@ -42,22 +44,24 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     tls = Tls(config.tls).http_server if config.tls is not None and not config.tls_transition else None
     parent = asyncio.create_task(watch_parent(shutdown, config.exit_with_parent), name="parent")
     with on_hangup(lambda: None):
-        async with answer_while_waiting(listener, tls, config.node_id, lambda: message):
+        async with serve_while_waiting(listener, tls, config.node_id, lambda: message):
             while not shutdown.begun():
                 try:
-                    async with asyncio.timeout(HANDLES_S if disk_error.number == errno.EMFILE else LOOK_S):
+                    async with asyncio.timeout(
+                        DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
+                    ):
                         await shutdown.wait()
                 except TimeoutError:
                     if await asyncio.to_thread(_is_usable, disk_error):
                         log.warning("event=disk_waits detail=%s", "the disk is usable again")
-                        shutdown.begin(ShutdownOrder("disk_usable", stop_jobs=False, restart=True))
+                        shutdown.begin(ShutdownRequest("disk_usable", stop_jobs=False, restart=True))
     parent.cancel()
     return shutdown.restarts
 
 
-def _is_usable(trouble: DiskTrouble) -> bool:
+def _is_usable(trouble: DiskError) -> bool:
     try:
         free = shutil.disk_usage(trouble.path if trouble.path.exists() else trouble.path.parent).free
     except OSError:
         return False
-    return free >= ROOM_BYTES and find_trouble(trouble.path, ROOM_BYTES) is None
+    return free >= MIN_FREE_BYTES and probe_disk(trouble.path, MIN_FREE_BYTES) is None

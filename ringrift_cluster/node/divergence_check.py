@@ -20,9 +20,9 @@ from ringrift_cluster.replication.protocol import FeedSource
 
 log = logging.getLogger("ringrift.agreement")
 
-EVERY_S = 15.0
+CHECK_INTERVAL_S = 15.0
 #: Number of log indexes to search back for the newest entry, because elections leave gaps in the replication stream.
-LOOK_BACK = 64
+LOOKBACK_ENTRIES = 64
 TIMEOUT_S = 3.0
 
 
@@ -37,25 +37,28 @@ class DivergenceCheck:
         diverged: Callable[[str], None],
     ) -> None:
         self._own = local_feed
-        self._others = other_voters
+        self._other_voters = other_voters
         self._http = http
         self._diverged = diverged
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             await self.compare()
 
     async def compare(self) -> None:
         """Compare digests once. Voters that do not respond, or have not reached the entry yet, are ignored."""
         status = self._own.status()
-        newest = self._own.feed_since(max(status.applied - LOOK_BACK, 0))
-        other_voters = self._others()
+        newest = self._own.feed_since(max(status.applied - LOOKBACK_ENTRIES, 0))
+        other_voters = self._other_voters()
         if not newest or not other_voters:
             return
         entry = newest[-1]
         mismatches = await asyncio.gather(
-            *(self._refuses(url, status.cluster_id, entry.index, entry.chain) for url in other_voters.values())
+            *(
+                self._has_different_digest(url, status.cluster_id, entry.index, entry.chain)
+                for url in other_voters.values()
+            )
         )
         disagreeing = [name for name, differs in zip(other_voters, mismatches, strict=True) if differs]
         if disagreeing:
@@ -68,7 +71,7 @@ class DivergenceCheck:
                 "(keep it for analysis), restart the node and run `ringrift-node voters add`"
             )
 
-    async def _refuses(self, url: str, cluster: str, index: int, chain: bytes) -> bool:
+    async def _has_different_digest(self, url: str, cluster: str, index: int, chain: bytes) -> bool:
         query: dict[str, str | int] = {"cluster": cluster, "after": index, "chain": chain.hex()}
         try:
             response = await self._http.get(url + protocol.ENTRIES, params=query, timeout=TIMEOUT_S)

@@ -10,9 +10,9 @@ from ringrift_cluster.config.members import OWN_TOKEN_FILE
 log = logging.getLogger("ringrift.node")
 
 #: Subdirectories that are created before any component writes to them. The `raft` package creates its own.
-FOLDERS = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "projects", "shown", "trials")
+PRIVATE_DIRECTORIES = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "projects", "shown", "trials")
 #: Patterns for everything in the data directory that may contain secrets, logs or user data.
-PRIVATE = (*FOLDERS, "raft", "raft.*", "ledger.sqlite*", "history.sqlite*", f"{OWN_TOKEN_FILE}*")
+PRIVATE_PATTERNS = (*PRIVATE_DIRECTORIES, "raft", "raft.*", "ledger.sqlite*", "history.sqlite*", f"{OWN_TOKEN_FILE}*")
 
 
 def make_private(data_dir: Path) -> None:
@@ -20,9 +20,9 @@ def make_private(data_dir: Path) -> None:
 
     The mode of the data directory itself is not changed, because it may also contain unrelated files. Raises OSError.
     """
-    for name in FOLDERS:
+    for name in PRIVATE_DIRECTORIES:
         (data_dir / name).mkdir(mode=0o700, exist_ok=True)
-    for path in sorted({path for pattern in PRIVATE for path in data_dir.glob(pattern)}):
+    for path in sorted({path for pattern in PRIVATE_PATTERNS for path in data_dir.glob(pattern)}):
         mode = path.stat().st_mode & 0o777
         if not mode & 0o077:
             continue

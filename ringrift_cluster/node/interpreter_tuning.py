@@ -12,10 +12,10 @@ import msgspec
 
 #: How long a thread may hold the GIL while another thread waits. The consensus thread releases the GIL at each system
 #: call, so with Python's default of 5 ms, one iteration on a busy voter took about 12 times that interval.
-SWITCH_S = 0.0005
+SWITCH_INTERVAL_S = 0.0005
 #: Number of allocations that triggers a young-generation collection. Reference cycles are rare in the node, and with
 #: Python's default of 700, garbage collection took 5 % of the time spent on each command.
-YOUNG = 10_000
+GC_YOUNG_THRESHOLD = 10_000
 #: Bytes that a download reads per event loop iteration. Four times httpcore's default saves a third of the CPU time.
 READ_BYTES = 256 * 1024
 #: Size of asyncio's buffer for each TLS connection, including idle ones. The default of 256 KiB would total 2 GiB at
@@ -25,9 +25,9 @@ TLS_BUFFER_BYTES = 32 * 1024
 
 def tune() -> None:
     """Apply the tuning. Call this once, after all modules have been imported."""
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     prepare_decoders()
-    gc.set_threshold(YOUNG, *gc.get_threshold()[1:])
+    gc.set_threshold(GC_YOUNG_THRESHOLD, *gc.get_threshold()[1:])
     httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
     freeze_objects()

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from functools import partial
 
-from ringrift_cluster.api.context import ShutdownOrder
+from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.node.lifecycle import NodeShutdown
 from ringrift_cluster.node.parts import Loop
 from ringrift_cluster.raft.voter_replica import RaftReplica
@@ -18,7 +18,7 @@ from statemachine.replica import OutcomeUnknown, Replica, ReplicaError
 log = logging.getLogger("ringrift.leadership")
 node_log = logging.getLogger("ringrift.node")
 
-CHECK_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 
 class Leadership(Loop):
@@ -31,7 +31,7 @@ class Leadership(Loop):
         self._shutdown = shutdown
         self._within_s = within_s
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         status = self._replica.status()
         if status.role != "leader" or len(status.voters) <= 1 or self._shutdown.exit_code:
             return
@@ -63,4 +63,4 @@ async def record_elections(replica: Replica) -> None:
                 if failed_term != status.term:
                     log.info("event=election_not_noted term=%d reason=%s", status.term, error)
                 failed_term = status.term
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)

@@ -15,10 +15,10 @@ from contextlib import contextmanager
 
 import httpx
 
-from executors.storage.disk_errors import DiskTrouble
-from ringrift_cluster.api.context import ShutdownOrder
+from executors.storage.disk_errors import DiskError
+from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.connections.probe import node_answers
+from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.node.role import LearnerLog, NodeRole, voters_to_follow
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 
@@ -31,7 +31,7 @@ EXIT_HALTED = 70
 EXIT_RESTART = 75
 
 #: Interval between checks of each shutdown condition.
-CHECK_S = 0.5
+CHECK_INTERVAL_S = 0.5
 #: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
 SELF_CHECK_S = 5.0
 
@@ -44,7 +44,7 @@ class NodeShutdown:
         self._stop_jobs = stop_jobs
         self._begun = asyncio.Event()
         self._signalled = False
-        self.order = ShutdownOrder(reason="", stop_jobs=stop_jobs)
+        self.order = ShutdownRequest(reason="", stop_jobs=stop_jobs)
         self.exit_code = 0
         #: True if a thread is blocked on the disk, in which case Python would wait for it indefinitely at exit.
         self.is_stuck = False
@@ -52,12 +52,12 @@ class NodeShutdown:
         self.jobs_left = 0
         #: If set, the node starts again in this role after it has stopped.
         self.next_role: NodeRole | None = None
-        self._disk_trouble: DiskTrouble | None = None
+        self._disk_trouble: DiskError | None = None
 
     def begun(self) -> bool:
         return self._begun.is_set()
 
-    async def wait(self) -> ShutdownOrder:
+    async def wait(self) -> ShutdownRequest:
         """Wait until the shutdown starts, and return the shutdown request."""
         await self._begun.wait()
         return self.order
@@ -68,12 +68,12 @@ class NodeShutdown:
         return self.order.restart and not self.exit_code and not self._signalled
 
     @property
-    def disk_trouble(self) -> DiskTrouble | None:
+    def disk_trouble(self) -> DiskError | None:
         """The disk error that must clear before the stopped node restarts, if any."""
         return self._disk_trouble if not self._signalled else None
 
     @property
-    def code_when_stuck(self) -> int:
+    def stuck_exit_code(self) -> int:
         """The exit code to use if a hung thread prevents the process from restarting itself or changing its role.
 
         The service manager must then restart the process, which it would not do after exit code 0.
@@ -81,7 +81,7 @@ class NodeShutdown:
         needs_restart = self.restarts or self.next_role is not None or self.disk_trouble is not None
         return self.exit_code or (EXIT_RESTART if needs_restart else 0)
 
-    def begin(self, order: ShutdownOrder) -> None:
+    def begin(self, order: ShutdownRequest) -> None:
         if not self.begun():
             self.order = order
             self._begun.set()
@@ -93,21 +93,21 @@ class NodeShutdown:
             os._exit(128 + number)
         self._signalled = True
         self.next_role = None
-        self.begin(ShutdownOrder(signal.Signals(number).name, self._stop_jobs))
+        self.begin(ShutdownRequest(signal.Signals(number).name, self._stop_jobs))
 
     def change_role(self, role: NodeRole, reason: str) -> None:
         """Stop the node so that it starts again in another role."""
         if not self.begun():
             self.next_role = role
-            self.begin(ShutdownOrder(reason, stop_jobs=False))
+            self.begin(ShutdownRequest(reason, stop_jobs=False))
 
-    def halt(self, message: str, disk_error: DiskTrouble | None = None) -> None:
+    def halt(self, message: str, disk_error: DiskError | None = None) -> None:
         """Shut down because the replica has halted. After a transient disk error, restart when the error clears."""
-        if disk_error is None or not disk_error.passes:
+        if disk_error is None or not disk_error.is_transient:
             self.fail("replica_halted", message, EXIT_HALTED)
         elif not self.begun():
             self._disk_trouble = disk_error
-            self.begin(ShutdownOrder(message, stop_jobs=False))
+            self.begin(ShutdownRequest(message, stop_jobs=False))
 
     def fail(self, event: str, message: str, code: int) -> None:
         """Shut down because of an error, and write the message to the node log and to stderr."""
@@ -115,7 +115,7 @@ class NodeShutdown:
         with contextlib.suppress(OSError):  # The terminal may have been closed.
             sys.stderr.write(f"ringrift-node: {message}\n")
         self.exit_code = self.exit_code or code
-        self.begin(ShutdownOrder(event, stop_jobs=False))
+        self.begin(ShutdownRequest(event, stop_jobs=False))
 
 
 @contextmanager
@@ -135,9 +135,9 @@ async def watch_parent(shutdown: NodeShutdown, parent: int) -> None:
     # The parent's PID is passed as a setting, because the parent may exit while this process is still importing.
     while parent:
         if os.getppid() != parent:
-            shutdown.begin(ShutdownOrder("parent_gone", stop_jobs=True))
+            shutdown.begin(ShutdownRequest("parent_gone", stop_jobs=True))
             return
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(CHECK_INTERVAL_S)
 
 
 async def watch_follower(
@@ -153,7 +153,7 @@ async def watch_follower(
     """
     while True:
         check_follower(config, shutdown, learner_log, replica, agents_cluster())
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(CHECK_INTERVAL_S)
 
 
 def check_follower(
@@ -182,7 +182,7 @@ def check_follower(
         )
 
 
-async def watch_for_itself(
+async def detect_self_follow(
     config: NodeConfig, shutdown: NodeShutdown, replica: FollowerReplica, http: httpx.AsyncClient
 ) -> None:
     """Shut down a follower if a voter address points to the follower itself. Return once the follower is ready.
@@ -192,7 +192,7 @@ async def watch_for_itself(
     node = config.node_id
     while not replica.status().ready:
         for voter, url in voters_to_follow(config).items():
-            if await node_answers(http, node, url):
+            if await is_node_reachable(http, node, url):
                 shutdown.fail(
                     "follows_itself",
                     f"--cluster lists voter {voter} at {url}, but that is the address of this node, {node}; to run as"
@@ -216,26 +216,26 @@ class LoopMonitor:
         self._consensus_turns = consensus_turns
         #: The longest event loop delay observed.
         self.stall_max_s = 0.0
-        self._turned_s = time.monotonic()
+        self._last_iteration_s = time.monotonic()
         self._turns_seen = -1
-        self._turns_seen_s = self._turned_s
+        self._turns_seen_s = self._last_iteration_s
 
     async def run(self) -> None:
         while True:
-            self._turned_s = time.monotonic()
+            self._last_iteration_s = time.monotonic()
             turns = self._consensus_turns() if self._consensus_turns is not None else 0
             if turns != self._turns_seen:
-                self._turns_seen, self._turns_seen_s = turns, self._turned_s
+                self._turns_seen, self._turns_seen_s = turns, self._last_iteration_s
             for _ in range(self.SLEEPS):
                 slept_s = time.monotonic()
-                await asyncio.sleep(CHECK_S / self.SLEEPS)
-                self.stall_max_s = max(self.stall_max_s, time.monotonic() - slept_s - CHECK_S / self.SLEEPS)
+                await asyncio.sleep(CHECK_INTERVAL_S / self.SLEEPS)
+                self.stall_max_s = max(self.stall_max_s, time.monotonic() - slept_s - CHECK_INTERVAL_S / self.SLEEPS)
 
     def ages(self) -> Mapping[str, float]:
         """Return the number of seconds for which each loop has been blocked, keyed by loop name."""
-        ages = {"http": max(time.monotonic() - self._turned_s - CHECK_S, 0.0)}
+        ages = {"http": max(time.monotonic() - self._last_iteration_s - CHECK_INTERVAL_S, 0.0)}
         if self._consensus_turns is not None:
-            ages["consensus"] = max(time.monotonic() - self._turns_seen_s - 2 * CHECK_S, 0.0)
+            ages["consensus"] = max(time.monotonic() - self._turns_seen_s - 2 * CHECK_INTERVAL_S, 0.0)
         return ages
 
     def metrics(self) -> Mapping[str, float]:

@@ -105,9 +105,9 @@ class LocalAgent:
         if self.agent is not None:
             await self.agent.stop(stop_jobs=stop_jobs)
         elif stop_jobs:
-            await self._stop_leftovers()
+            await self._stop_orphaned_jobs()
 
-    async def _stop_leftovers(self) -> None:
+    async def _stop_orphaned_jobs(self) -> None:
         """Stop the jobs that an earlier node process recorded in the state database."""
         try:
             agent = self._new_agent(self.cluster_id)
@@ -194,7 +194,7 @@ class LocalAgent:
 
 
 #: A voter with at least this many cores reserves one core for the node process.
-SPARE_CORES = 4
+MIN_CORES_TO_RESERVE = 4
 
 
 class Agents(NamedTuple):
@@ -252,7 +252,7 @@ def make_agents(
 
 def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     # By default, a voter with enough cores reserves one for Raft.
-    default_reserved = int(votes and cgroups.usable_cores() >= SPARE_CORES)
+    default_reserved = int(votes and cgroups.usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
         gpu_grant=GpuGrant.of(config.gpus, os.environ),

@@ -13,7 +13,7 @@ import time
 import traceback
 
 #: Matches values that need no quotes: printable ASCII except space, `"` and `=`.
-BARE = re.compile(r"[!#-<>-~]+")
+UNQUOTED_VALUE = re.compile(r"[!#-<>-~]+")
 
 
 def field(value: object) -> str:
@@ -21,7 +21,7 @@ def field(value: object) -> str:
     text = str(value)
     if not text and isinstance(value, BaseException):
         text = type(value).__name__
-    return text if BARE.fullmatch(text) else json.dumps(text)
+    return text if UNQUOTED_VALUE.fullmatch(text) else json.dumps(text)
 
 
 class LogfmtFormatter(logging.Formatter):

@@ -21,14 +21,14 @@ import httpx
 from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.context import Files, NodeLinks, Process, Services
-from ringrift_cluster.api.unjoined import answer_while_waiting
+from ringrift_cluster.api.unjoined import serve_while_waiting
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.connections.cross_site import names_of
+from ringrift_cluster.connections.cross_site import accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.controllers.manager import Controllers
 from ringrift_cluster.fleet.inventory import cluster_entries
-from ringrift_cluster.monitoring.alarm_webhook import Alerts
+from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.divergence_check import DivergenceCheck
 from ringrift_cluster.node.doctor.reports import Doctor
@@ -36,9 +36,9 @@ from ringrift_cluster.node.leadership import Leadership
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
     NodeShutdown,
+    detect_self_follow,
     on_hangup,
     watch_follower,
-    watch_for_itself,
     watch_parent,
 )
 from ringrift_cluster.node.local_agent import Agents, make_agents
@@ -50,10 +50,10 @@ from ringrift_cluster.node.parts import (
     HistoryPart,
     HttpServer,
     Loop,
-    LoopAges,
     Part,
     Scaling,
     SshHosts,
+    StallMonitor,
     VoterTunnel,
 )
 from ringrift_cluster.node.role import (
@@ -130,10 +130,10 @@ class Node:
 
     async def run(self) -> int:
         """Run until the node shuts down, and return the exit code. Raises SetupError."""
-        with on_hangup(self._read_certificates):
+        with on_hangup(self._reload_certificates):
             return await self._run()
 
-    def _read_certificates(self) -> None:
+    def _reload_certificates(self) -> None:
         """Reload the TLS files and log the result."""
         if self._tls is None:
             log.info("event=hangup detail=%s", "this node has no certificates to reload")
@@ -178,7 +178,7 @@ class Node:
                     await self._serve(replica, http)
         log.info("event=node_left reason=%s exit=%d", self.shutdown.order.reason or "-", self.shutdown.exit_code)
         if self.shutdown.is_stuck:
-            os._exit(self.shutdown.code_when_stuck)
+            os._exit(self.shutdown.stuck_exit_code)
         return self.shutdown.exit_code
 
     async def _join(self, http: httpx.AsyncClient) -> bool:
@@ -195,7 +195,7 @@ class Node:
             return f"this node has not joined the cluster yet: {reasons[-1]}"
 
         try:
-            async with answer_while_waiting(self._listener, tls, config.node_id, wait_reason):
+            async with serve_while_waiting(self._listener, tls, config.node_id, wait_reason):
                 node_token = await credentials.join_cluster(
                     http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
                 )
@@ -254,7 +254,7 @@ class Node:
                 log.warning("event=voters_not_saved reason=%s", error)
             self.shutdown.change_role(NodeRole.FOLLOWER, message)
 
-    async def _learn(self, replica: RaftReplica | FollowerReplica) -> Learner:
+    async def _start_learner(self, replica: RaftReplica | FollowerReplica) -> Learner:
         """Start a Raft replica as a learner, so that the leader can promote this node. Raises ChangeRefused."""
         if isinstance(replica, RaftReplica):
             return Learner(raft_address(self.config), self.config.url, replica.log_id)
@@ -306,16 +306,18 @@ class Node:
         divergence = DivergenceCheck(replica, partial(voter_urls, replica, config.voters), http, shutdown.halt)
 
         yield from self._common_parts(replica, services)
-        yield LoopAges(services, lambda: replica.counters.turns)
+        yield StallMonitor(services, lambda: replica.counters.turns)
         yield VoterTunnel(services)
         yield Part(numbers=replica.counters.metrics)
         yield Loop("heartbeats", heartbeats.run)
         yield Loop("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
-        yield Scaling(services, Autoscaler(replica, self._place(replica)))
+        yield Scaling(services, Autoscaler(replica, self._cluster_access(replica)))
         yield HistoryPart(services, config.data_dir / "history.sqlite")
         if config.alert_url is not None:
-            yield Loop("alerts", Alerts(replica, config.alert_url.get_secret_value(), config.url, services.trends).run)
+            yield Loop(
+                "alerts", AlertNotifier(replica, config.alert_url.get_secret_value(), config.url, services.trends).run
+            )
         yield AgentPart(agents.local, shutdown, config.data_dir)
         yield Leadership(replica, shutdown, config.stop_grace_s / 2)
         yield SshHosts(agents.gateway)
@@ -328,12 +330,12 @@ class Node:
         checks = partial(watch_follower, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id)
 
         yield from self._common_parts(replica, services)
-        yield LoopAges(services, None)
+        yield StallMonitor(services, None)
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
         yield Part(numbers=replica.metrics)
         yield EssentialTask("follower", checks)
         if self.role is NodeRole.FOLLOWER:
-            yield EssentialTask("follows itself", partial(watch_for_itself, config, shutdown, replica, http))
+            yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
         yield AgentPart(agents.local, shutdown, config.data_dir)
         yield SshHosts(agents.gateway)
 
@@ -379,21 +381,21 @@ class Node:
                 self.shutdown.begin,
                 closing=self.shutdown.begun,
                 loops=self._loops,
-                counters=self._numbers,
+                counters=self._collect_metrics,
                 exposure=config.exposure,
                 complaints=partial(self._complaints, replica),
             ),
             links=NodeLinks(http),
-            learn=partial(self._learn, replica),
+            learn=partial(self._start_learner, replica),
             voters={m.id: m.url for m in config.voters},
-            names=names_of(_own_hosts(config), config.server_names),
+            names=accepted_host_names(_own_hosts(config), config.server_names),
             token=self._token,
             guarded=self._auth.joined,
         )
         services.files.gate.limiter.bytes_per_s = config.transfer_bytes_per_s
         return services
 
-    def _place(self, replica: RaftReplica) -> ClusterAccess:
+    def _cluster_access(self, replica: RaftReplica) -> ClusterAccess:
         """Return the cluster connection details that the autoscaler passes to new machines."""
         config = self.config
         ca_path = config.tls.ca if config.tls is not None else None
@@ -437,6 +439,6 @@ class Node:
             for name, r in reports.items()
         }
 
-    def _numbers(self) -> Mapping[str, float]:
+    def _collect_metrics(self) -> Mapping[str, float]:
         """Return the combined metrics of all components."""
         return {name: value for part in self._parts for name, value in part.metrics().items()}

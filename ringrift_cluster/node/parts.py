@@ -21,11 +21,11 @@ import httpx
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.ssh_gateway import Gateway
 from executors.agent.state_db import StateDbError
-from executors.storage.disk_errors import trouble_behind
-from ringrift_cluster.api.context import Services, ShutdownOrder
+from executors.storage.disk_errors import find_disk_cause
+from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.server import http_server
 from ringrift_cluster.autoscaler.runner import Autoscaler
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections, with_room_for_files
+from ringrift_cluster.connections.limits import ConnectionLimits, Connections, fit_to_open_file_limit
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
@@ -42,7 +42,7 @@ from ringrift_cluster.supervise import TaskReport, supervise
 log = logging.getLogger("ringrift.node")
 
 #: Timeout for stopping an agent that leaves its jobs running.
-AGENT_STOP_S = 2.0
+AGENT_STOP_TIMEOUT_S = 2.0
 
 
 class Part:
@@ -58,7 +58,7 @@ class Part:
     def start(self, tasks: BackgroundTasks) -> None:
         """Start the component's background tasks."""
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         """Stop the component gracefully. All background tasks are still running at this point."""
 
 
@@ -74,7 +74,7 @@ class BackgroundTasks(Part):
         """Run a component's background task. If the task fails, the node fails."""
         self._running.append(self.group.create_task(coroutine, name=name))
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         for task in self._running:
             task.cancel()
 
@@ -126,7 +126,7 @@ class HttpServer(Part):
         """Create the server. If `clear_too` is true, TLS is offered but not required."""
         super().__init__(self._numbers)
         self._listener = listener
-        self._connections = Connections(with_room_for_files(ConnectionLimits()))
+        self._connections = Connections(fit_to_open_file_limit(ConnectionLimits()))
         self._feed = services.links.feed = FeedApp(source)
         context = tls.http_server if tls is not None else None
         self._server = http_server(services, self._connections, context, clear_too=clear_too)
@@ -138,13 +138,13 @@ class HttpServer(Part):
         # This task is not cancelled with the background tasks, so that requests in progress can complete.
         self._serving = tasks.group.create_task(self._server.serve(sockets=[self._listener]), name="http")
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         self._server.should_exit = True
         self._feed.close()
         await self._serving
 
 
-class LoopAges(EssentialTask):
+class StallMonitor(EssentialTask):
     """Detects a blocked event loop or consensus thread."""
 
     def __init__(self, services: Services, consensus_turns: Callable[[], int] | None) -> None:
@@ -160,7 +160,7 @@ class VoterTunnel(Part):
         self._server = services.links.tunnel_server = TunnelServer(lambda: uuid.uuid4().hex)
         super().__init__(self._server.metrics)
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         self._server.close()
 
 
@@ -177,8 +177,8 @@ class FollowerTunnel(Loop):
         client = self._client
         return OwnChannel(client.voter, round(client.open_for_s, 1), client.answering, client.opened, client.last_error)
 
-    async def stop(self, order: ShutdownOrder) -> None:
-        await self._client.finish_answers()
+    async def stop(self, order: ShutdownRequest) -> None:
+        await self._client.finish_responses()
 
 
 class Scaling(Loop):
@@ -222,23 +222,25 @@ class AgentPart(Loop):
             agent.stopped = True
             self._shutdown.fail("node_refused", str(error), EXIT_SETUP)
         except (StateDbError, OSError) as error:
-            disk_error = trouble_behind(error, self._data_dir)
-            if agent.has_joined or (disk_error is not None and disk_error.passes):
+            disk_error = find_disk_cause(error, self._data_dir)
+            if agent.has_joined or (disk_error is not None and disk_error.is_transient):
                 raise
             agent.stopped = True
             self._shutdown.fail(
                 "agent_cannot_start", f"the agent in {self._data_dir} cannot start: {error}", EXIT_SETUP
             )
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         stop_jobs = await self._agent.is_taken_away() or order.stop_jobs
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.programs()
         try:
-            async with asyncio.timeout(None if stop_jobs else AGENT_STOP_S):
+            async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
                 await self._agent.stop(stop_jobs=stop_jobs)
         except TimeoutError:
             self._shutdown.is_stuck = True
-            log.error("event=agent_left_behind detail=%s", f"the agent's disk did not respond for {AGENT_STOP_S:g} s")
+            log.error(
+                "event=agent_left_behind detail=%s", f"the agent's disk did not respond for {AGENT_STOP_TIMEOUT_S:g} s"
+            )
 
 
 class SshHosts(Loop):
@@ -248,6 +250,6 @@ class SshHosts(Loop):
         super().__init__("hosts", gateway.run, gateway.metrics)
         self._gateway = gateway
 
-    async def stop(self, order: ShutdownOrder) -> None:
+    async def stop(self, order: ShutdownRequest) -> None:
         if order.stop_jobs:
             await self._gateway.stop()

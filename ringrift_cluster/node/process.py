@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from executors.process import control as process_control
-from executors.storage.disk_errors import trouble_behind, trouble_with
+from executors.storage.disk_errors import diagnose_error, find_disk_cause
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_id
@@ -75,11 +75,11 @@ def _run(config: NodeConfig) -> Exit:
             address_wait.record_bind(config, worked=True)
             return asyncio.run(_serve(config, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
-        disk_error = trouble_behind(error, config.data_dir)
+        disk_error = find_disk_cause(error, config.data_dir)
         if disk_error is None:
             raise
         message = f"{config.data_dir} cannot be used: {disk_error}" if isinstance(error, OSError) else str(error)
-        if not disk_error.passes:
+        if not disk_error.is_transient:
             raise SetupError(message) from error
     try:
         with _listener(config) as listener:
@@ -123,7 +123,7 @@ def _data_dir(config: NodeConfig) -> Iterator[None]:
                 f"the data directory {path} is in use by another node process; stop it, or use a different --data-dir"
             ) from error
         except OSError as error:
-            disk_error = trouble_with(path, error)
+            disk_error = diagnose_error(path, error)
             message = f"the data directory {path} cannot be used: {disk_error}"
             if disk_error.is_full or _has_run(path):
                 raise SetupError(message) from disk_error
@@ -192,7 +192,7 @@ async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
             try:
                 log.warning("event=log_archived path=%s", archive_log(config.data_dir))
             except OSError as error:
-                disk_error = trouble_with(config.data_dir, error)
+                disk_error = diagnose_error(config.data_dir, error)
                 raise SetupError(
                     f"cannot archive the Raft log of the removed voter {config.node_id} in"
                     f" {config.data_dir}: {disk_error}"

@@ -17,7 +17,7 @@ import msgspec
 
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.config.members import Member, SettingsError, is_loopback, join_address, urls_in_log
+from ringrift_cluster.config.members import Member, SettingsError, is_loopback, join_address, voter_urls_from_state
 from ringrift_cluster.config.node_settings import Network
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
@@ -46,7 +46,7 @@ def role_at_start(config: NodeConfig) -> NodeRole:
     paths = DataDir(config.data_dir)
     with contextlib.suppress(JournalUnused):
         if paths.journal.exists():
-            return NodeRole.LEARNER if _log_facts(paths).get("joining") else NodeRole.VOTER
+            return NodeRole.LEARNER if _read_log_metadata(paths).get("joining") else NodeRole.VOTER
     if any(config.data_dir.glob(f"{_REMOVED}*")) or not config.is_voter:
         return NodeRole.FOLLOWER
     return NodeRole.VOTER
@@ -55,13 +55,13 @@ def role_at_start(config: NodeConfig) -> NodeRole:
 def archive_log(data_dir: Path) -> Path:
     """Rename the Raft directory of a removed voter and return its new path. Raises OSError."""
     paths = DataDir(data_dir)
-    archive = data_dir / f"{_REMOVED}{_log_facts(paths).get('log_id', '')[:12]}"
+    archive = data_dir / f"{_REMOVED}{_read_log_metadata(paths).get('log_id', '')[:12]}"
     paths.raft.rename(archive)
     sync_directory(data_dir)
     return archive
 
 
-def _log_facts(paths: DataDir) -> dict[str, str]:
+def _read_log_metadata(paths: DataDir) -> dict[str, str]:
     store = SqliteStore(paths.journal, read_only=True)
     try:
         return store.facts()
@@ -108,7 +108,7 @@ def voters_to_follow(config: NodeConfig) -> dict[str, str]:
 def voter_urls(replica: Replica, first: Iterable[Member]) -> dict[str, str]:
     """Return the URLs of the other voters from the cluster state, or from `first` if the state is not known yet."""
     state, own_id = replica.live_state(), replica.status().node_id
-    urls = urls_in_log(state) or {m.id: m.url for m in first}
+    urls = voter_urls_from_state(state) or {m.id: m.url for m in first}
     return {node: url for node, url in urls.items() if node != own_id}
 
 

@@ -17,19 +17,20 @@ from executors.machine.cgroups import usable_cores
 from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose
-from ringrift_cluster.projects.stage_trials import StageResult, TrialObserver, file_of, inputs_of, params_of
-from statemachine.evaluation.samples import sample_of
+from ringrift_cluster.projects.stage_trials import StageResult, TrialObserver, inputs_of, stage_output, trial_params
+from statemachine.evaluation.samples import build_sample
 from statemachine.settings.game_configs import GameConfig
 
 #: A nonexistent player name. An evaluation command that accepts it does not validate player names.
-NOBODY = "nobody-has-this-name"
-#: A speed measurement stops when a run takes `ENOUGH_S` longer than the smallest run, or after `LONG_S` in total.
-ENOUGH_S, LONG_S = 3.0, 30.0
+UNKNOWN_PLAYER = "nobody-has-this-name"
+#: A speed measurement stops when a run takes `MIN_EXTRA_RUN_S` longer than the smallest run, or after
+#: `MAX_MEASUREMENT_S` in total.
+MIN_EXTRA_RUN_S, MAX_MEASUREMENT_S = 3.0, 30.0
 #: Maximum number of games in one trial run.
-MOST_GAMES = 5_000
+MAX_TRIAL_GAMES = 5_000
 #: The declared seats are distrusted if a match of identical players deviates from the expected score by more than this
 #: many standard errors.
-UNLIKELY = 3.5
+MAX_STANDARD_ERRORS = 3.5
 
 
 class Abilities(Struct, frozen=True):
@@ -67,8 +68,8 @@ class AbilityTrials:
     ) -> None:
         self._project = project
         self._key = key
-        self._small = {stage.stage: stage for stage in stages}
-        self._made = {stage.stage: Path(stage.file) for stage in stages}
+        self._first_results = {stage.stage: stage for stage in stages}
+        self._first_outputs = {stage.stage: Path(stage.file) for stage in stages}
         self._place = place
         self._interrupted = interrupted
         self._observer = observer
@@ -77,7 +78,7 @@ class AbilityTrials:
     def find(self, baselines: Sequence[str]) -> Abilities:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
         with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
-            selfplay_future, match_future = pool.submit(self._playing), pool.submit(self._matches, baselines)
+            selfplay_future, match_future = pool.submit(self._try_selfplay), pool.submit(self._matches, baselines)
             selfplay_findings, match_findings = selfplay_future.result(), match_future.result()
         return replace(
             match_findings,
@@ -87,9 +88,12 @@ class AbilityTrials:
             notes=selfplay_findings.notes + match_findings.notes,
         )
 
-    def _playing(self) -> Abilities:
+    def _try_selfplay(self) -> Abilities:
         """Measure the speed of self-play and training, and check that self-play works with the trained model."""
-        first_result, outputs = self._small["selfplay"], {**self._made, "initial": self._made["training"]}
+        first_result, outputs = (
+            self._first_results["selfplay"],
+            {**self._first_outputs, "initial": self._first_outputs["training"]},
+        )
         first_games = first_result.counts["games"]
 
         fixed = 0
@@ -100,7 +104,7 @@ class AbilityTrials:
             report, out = self._run(
                 stage, {"games": str(games)}, inputs_of(stage, self._project, outputs), f"{games} games"
             )
-            outputs["selfplay"] = file_of(stage, report, out)
+            outputs["selfplay"] = stage_output(stage, report, out)
             played = report.counts["games"]
             fixed = played if first_games == played < games else 0
             return played, report.seconds
@@ -110,7 +114,7 @@ class AbilityTrials:
         except _RunError as error:
             return self._failed("selfplay", error)
         notes = [f"self-play ignores the requested number of games and always plays {fixed}"] if fixed else []
-        if self._plays_the_same():
+        if self._ignores_seed():
             notes.append(
                 "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
                 "differs for each job, to the command and use it as the random seed"
@@ -118,28 +122,28 @@ class AbilityTrials:
         speeds = {"selfplay": speed, "training": self._training(outputs, first_games, games)}
         return Abilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
 
-    def _plays_the_same(self) -> bool:
+    def _ignores_seed(self) -> bool:
         """Check whether the smallest self-play trial produces an identical file with a different seed."""
         stage = self._stage("selfplay")
         try:
-            report, out = self._run(stage, {}, inputs_of(stage, self._project, self._made), "another seed")
+            report, out = self._run(stage, {}, inputs_of(stage, self._project, self._first_outputs), "another seed")
         except _RunError:
             return False  # The command has already succeeded several times, so ignore this failure.
-        output_file = file_of(stage, report, out)
-        return output_file.is_file() and filecmp.cmp(output_file, self._made["selfplay"], shallow=False)
+        output_file = stage_output(stage, report, out)
+        return output_file.is_file() and filecmp.cmp(output_file, self._first_outputs["selfplay"], shallow=False)
 
     def _training(self, outputs: dict[str, Path], first_games: int, games: int) -> ProgramSpeed:
         """Estimate the combined speed of preprocessing and training from runs with two data sizes."""
         names = [stage.name for stage in self._project.stages]
         chain = self._project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
-        first_run_s = sum(self._small[stage.name].seconds for stage in chain)
-        if games == first_games or first_run_s > LONG_S:
+        first_run_s = sum(self._first_results[stage.name].seconds for stage in chain)
+        if games == first_games or first_run_s > MAX_MEASUREMENT_S:
             return ProgramSpeed(first_run_s, 0.0)
         seconds = 0.0
         try:
             for stage in chain:
                 report, out = self._run(stage, {}, inputs_of(stage, self._project, outputs), f"{games} games")
-                outputs[stage.name] = file_of(stage, report, out)
+                outputs[stage.name] = stage_output(stage, report, out)
                 seconds += report.seconds
         except _RunError:
             # The small run succeeded. If large runs fail, the pipeline reports that later.
@@ -148,16 +152,19 @@ class AbilityTrials:
 
     def _matches(self, baselines: Sequence[str]) -> Abilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
-        stage, initial_model = self._stage("evaluation"), self._made["initial"]
+        stage, initial_model = self._stage("evaluation"), self._first_outputs["initial"]
         try:
             self._run(
-                stage, {}, {"a": self._made["training"], "b": initial_model}, "trained model against initial model"
+                stage,
+                {},
+                {"a": self._first_outputs["training"], "b": initial_model},
+                "trained model against initial model",
             )
         except _RunError as error:
             return self._failed("evaluation", error)
         supported, notes = self._baselines(stage, baselines)
-        first_result = self._small["evaluation"]
-        sample = sample_of((), ())
+        first_result = self._first_results["evaluation"]
+        sample = build_sample((), ())
 
         def match(games: int) -> tuple[int, float]:
             nonlocal sample
@@ -166,13 +173,15 @@ class AbilityTrials:
                 stage, params, {"a": initial_model, "b": initial_model}, f"{games} games between equal players"
             )
             assert report.match is not None  # `_run` rejects an evaluation without a match result.
-            sample = sample_of(report.match.tally, report.match.histogram)
+            sample = build_sample(report.match.tally, report.match.histogram)
             return sum(t.games for t in report.match.tally), report.seconds
 
         with suppress(_RunError):
             speed, _ = measure(match, 2, first_result.seconds)
             expected, games = sample.expected(0.0), sample.count
-            fits = abs(sample.mean - expected) <= UNLIKELY * (expected * (1 - expected) / max(games, 1)) ** 0.5
+            fits = (
+                abs(sample.mean - expected) <= MAX_STANDARD_ERRORS * (expected * (1 - expected) / max(games, 1)) ** 0.5
+            )
             if not fits:
                 note = (
                     f"in {games} evaluation games between equal players, the first player scored {sample.mean:.0%}, "
@@ -189,32 +198,35 @@ class AbilityTrials:
         """Return the baselines that the evaluation supports, and notes about the unsupported ones."""
         supported, notes = [], []
         for baseline in baselines:
-            if not (error := self._why_not_against(stage, baseline)):
+            if not (error := self._baseline_error(stage, baseline)):
                 supported.append(baseline)
             else:
                 notes.append(
                     f"the evaluation command does not support the baseline {baseline!r} ({error.splitlines()[0]})"
                 )
-        if supported and not self._why_not_against(stage, NOBODY):
+        if supported and not self._baseline_error(stage, UNKNOWN_PLAYER):
             notes = [
-                f"the evaluation accepts any player name, even {NOBODY!r}, so {supported[0]!r} cannot be a baseline"
+                (
+                    f"the evaluation accepts any player name, even {UNKNOWN_PLAYER!r}, so {supported[0]!r} cannot "
+                    "be a baseline"
+                )
             ]
             supported = []
         if notes and not supported:
             notes.append("new models skip the baseline check before their gating match, and ratings have no anchor")
         return tuple(supported), tuple(notes)
 
-    def _why_not_against(self, stage: ProjectStage, baseline: str) -> str:
+    def _baseline_error(self, stage: ProjectStage, baseline: str) -> str:
         try:
             params = {"participant_b": baseline, "b": baseline}
-            self._run(stage, params, {"a": self._made["initial"]}, f"a model against {baseline!r}")
+            self._run(stage, params, {"a": self._first_outputs["initial"]}, f"a model against {baseline!r}")
         except _RunError as error:
             return str(error)
         return ""
 
     def _failed(self, stage: str, error: _RunError) -> Abilities:
         problem = f"the command works with the initial model but fails with the trained model: {error}"
-        return Abilities(failed=(replace(self._small[stage], problem=problem),))
+        return Abilities(failed=(replace(self._first_results[stage], problem=problem),))
 
     def _stage(self, name: str) -> ProjectStage:
         return next(stage for stage in self._project.stages if stage.name == name)
@@ -225,7 +237,7 @@ class AbilityTrials:
         """Run an additional trial of a stage. Raises _RunError."""
         self._runs += 1
         # Give each run a different seed, as real jobs have.
-        params = {**params_of(stage), "seed": str(self._runs), **overrides}
+        params = {**trial_params(stage), "seed": str(self._runs), **overrides}
         self._observer.tries(stage.name, description)
         try:
             program = replace(stage.program, nice=0)
@@ -240,7 +252,7 @@ class AbilityTrials:
         return report, trial.folder.out
 
 
-def fitted(
+def fit_project(
     project: Project, abilities: Abilities, jobs: int, players: int, existing_config: GameConfig | None
 ) -> Project:
     """Return the project with its pipeline sized for `jobs` concurrent jobs, and unsupported features disabled.
@@ -279,11 +291,15 @@ def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float)
     """
     smallest = last = games, seconds
     total_s = 0.0
-    while last[0] < MOST_GAMES / 2 and last[1] - seconds < min(ENOUGH_S, seconds) and total_s < LONG_S:
+    while (
+        last[0] < MAX_TRIAL_GAMES / 2
+        and last[1] - seconds < min(MIN_EXTRA_RUN_S, seconds)
+        and total_s < MAX_MEASUREMENT_S
+    ):
         factor = min(max(int(8 / max(last[1], 0.1)), 3), 16)
         if last is not smallest and last[1] < 1.2 * seconds:
             factor = 16  # Startup dominates the run time.
-        previous, last = last, run(min(last[0] * factor, MOST_GAMES) if seconds < LONG_S else games)
+        previous, last = last, run(min(last[0] * factor, MAX_TRIAL_GAMES) if seconds < MAX_MEASUREMENT_S else games)
         total_s += last[1]
         if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]

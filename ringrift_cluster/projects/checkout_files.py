@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
-from executors.storage.packed_tree import leads_out
+from executors.storage.packed_tree import points_outside
 from executors.text import files as text_files
 from ringrift_cluster.projects import packing_rules
 from ringrift_cluster.projects.manifest import BadProject
@@ -19,9 +19,9 @@ from ringrift_cluster.projects.manifest import BadProject
 MAX_BYTES = 500_000_000
 #: Untracked files and directories that are never packed, even if Git does not ignore them. Each machine creates its
 #: own.
-STAY = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox")
+ALWAYS_EXCLUDED = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox")
 #: Git sets these variables for hooks. They are removed because they would point a submodule to the wrong repository.
-_OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_PREFIX")
+_GIT_HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_PREFIX")
 
 
 class CheckoutFiles(Struct, frozen=True):
@@ -48,21 +48,21 @@ def find(root: Path) -> CheckoutFiles:
     Raises BadProject if Git fails, if Git tracks secrets, or if the files are too large. May also raise OSError.
     """
     in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
-    listed = list(_listed(root)) if in_git else []
+    listed = list(_list_git_files(root)) if in_git else []
     if uses_git := bool(listed):
         commit = _git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
         clean = not _git(root, "status", "--porcelain", "--", ".")
-        tracked = set(_listed(root, untracked=False))
+        tracked = set(_list_git_files(root, untracked=False))
     else:  # This includes a directory that is ignored by an enclosing repository.
-        listed, commit, clean, tracked = list(_walked(root)), "", True, set()
+        listed, commit, clean, tracked = list(_walk_files(root)), "", True, set()
     empty = tuple(path for path in listed if path.endswith("/"))
     rules = packing_rules.read(root)
     # Git lists a file with a merge conflict three times.
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
-    outward = tuple(path for path in paths if (root / path).is_symlink() and leads_out(root, root / path))
+    outward = tuple(path for path in paths if (root / path).is_symlink() and points_outside(root, root / path))
     paths = [path for path in paths if path not in outward]
-    _refuse_large(root, {path: (root / path).lstat().st_size for path in paths})
+    _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
     paths, secrets = packing_rules.without_secrets(root, paths, tracked, rules)
     untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
     return CheckoutFiles(
@@ -70,7 +70,7 @@ def find(root: Path) -> CheckoutFiles:
     )
 
 
-def commit_called(folder: Path, name: str) -> str:
+def resolve_commit(folder: Path, name: str) -> str:
     """Resolve a branch, tag or other Git revision to a commit hash. Return an empty string if it does not exist."""
     try:
         return _git(folder, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", may_fail=True)
@@ -78,10 +78,12 @@ def commit_called(folder: Path, name: str) -> str:
         return ""
 
 
-def _listed(root: Path, *, untracked: bool = True) -> Iterator[str]:
+def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
     """Yield the files that Git lists, including those in submodules. An empty submodule has a trailing slash."""
     untracked_options = (
-        ["--others", "--exclude-standard", *(f"--exclude={pattern}" for pattern in STAY)] if untracked else []
+        ["--others", "--exclude-standard", *(f"--exclude={pattern}" for pattern in ALWAYS_EXCLUDED)]
+        if untracked
+        else []
     )
     output = _git(root, "ls-files", "-z", "--cached", *untracked_options)
     for path in filter(None, output.split("\0")):
@@ -89,14 +91,14 @@ def _listed(root: Path, *, untracked: bool = True) -> Iterator[str]:
         if full_path.is_symlink() or full_path.is_file():
             yield path
         elif (full_path / ".git").exists():
-            yield from (f"{path.rstrip('/')}/{subpath}" for subpath in _listed(full_path, untracked=untracked))
+            yield from (f"{path.rstrip('/')}/{subpath}" for subpath in _list_git_files(full_path, untracked=untracked))
         elif full_path.is_dir():
             yield f"{path.rstrip('/')}/"
 
 
 def _git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     """Run a Git command and return its output. Raises BadProject."""
-    env = {name: value for name, value in os.environ.items() if name not in _OF_HOOKS}
+    env = {name: value for name, value in os.environ.items() if name not in _GIT_HOOK_VARIABLES}
     try:
         result = subprocess.run(
             ["git", "-C", root, *arguments], env=env, capture_output=True, check=False, stdin=subprocess.DEVNULL
@@ -108,11 +110,15 @@ def _git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     return os.fsdecode(result.stdout).removesuffix("\n")
 
 
-def _walked(root: Path) -> Iterator[str]:
+def _walk_files(root: Path) -> Iterator[str]:
     """Yield the files of a directory without using Git. Patterns in its .gitignore apply, except for negations."""
     file = root / ".gitignore"
     lines = text_files.read(file).splitlines() if file.is_file() else []
-    patterns = [*STAY, ".git", *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!")]
+    patterns = [
+        *ALWAYS_EXCLUDED,
+        ".git",
+        *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!"),
+    ]
 
     def stays(path: PurePosixPath) -> bool:
         return packing_rules.matches(path, patterns)
@@ -127,7 +133,7 @@ def _walked(root: Path) -> Iterator[str]:
                 yield str(relative_dir / name)
 
 
-def _refuse_large(root: Path, sizes: dict[str, int]) -> None:
+def _check_total_size(root: Path, sizes: dict[str, int]) -> None:
     """Raise BadProject if the files exceed the size limit, naming the largest directories or files."""
     total = sum(sizes.values())
     if total <= MAX_BYTES:

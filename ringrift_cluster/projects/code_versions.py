@@ -50,14 +50,14 @@ def pack(project: Project, place: Path) -> PackedVersion:
         clean=files.clean,
         packed_at_ms=time.time_ns() // 1_000_000,
         build=project.build.commands,
-        python=project.build.python_made(),
+        python=project.build.built_python(),
         stages=sha256_of(manifest_file)[:16] if (manifest_file := project.checkout / FILE).is_file() else "",
     )
     notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
     notes += [f"{path} is not packed because it links to a path outside the project" for path in files.outward]
     notes += files.notices
     if files.untracked:
-        notes.append(f"packed files that git does not track: {packing_rules.some_of(files.untracked)}")
+        notes.append(f"packed files that git does not track: {packing_rules.abbreviate_list(files.untracked)}")
     return PackedVersion(version, archive, tuple(notes))
 
 
@@ -67,7 +67,7 @@ def unpack(project: Project, packed: PackedVersion, place: Path) -> Project:
     try:
         make(packed.file, version, folder)
     except BadProject as error:
-        raise BadProject(f"{forgotten(str(error), project.checkout, folder)}{error}") from error
+        raise BadProject(f"{unpacked_file_hint(str(error), project.checkout, folder)}{error}") from error
     stages = tuple(replace(stage, program=in_tree(stage.program, version, folder)) for stage in project.stages)
     return replace(project, checkout=folder, stages=stages)
 
@@ -85,7 +85,7 @@ def make(packed: Path, version: ProjectVersion, folder: Path) -> None:
         )
 
 
-def notes_on(project: Project, packed: PackedVersion) -> list[str]:
+def version_notes(project: Project, packed: PackedVersion) -> list[str]:
     """Return notes for the user about the code version that new jobs will run."""
     notes = [f"new jobs of {project.travels} run version {packed.version.title}", *packed.notes]
     defaults = [stage.program.defaults for stage in project.stages]
@@ -95,7 +95,7 @@ def notes_on(project: Project, packed: PackedVersion) -> list[str]:
     return notes
 
 
-def explained(stages: Sequence[StageResult], project: Project, copy: Path) -> list[StageResult]:
+def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Path) -> list[StageResult]:
     """Return the trial results, adding hints to failures about files that were not packed and about input lists."""
     programs = {stage.name: stage.program for stage in project.stages}
 
@@ -105,7 +105,7 @@ def explained(stages: Sequence[StageResult], project: Project, copy: Path) -> li
             f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
             for prefix in prefixes
         ]
-        return "".join([forgotten(stage.problem, project.checkout, copy), stage.problem, *hints])
+        return "".join([unpacked_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
 
     return [replace(stage, problem=told(stage)) if stage.problem else stage for stage in stages]
 
@@ -114,18 +114,18 @@ def placed(program: Template, project: Project) -> Template:
     """Return the job template, changed to run in the selected code version if the project's code is distributed."""
     if not project.travels:
         return program
-    built_python = project.build.python_made()
+    built_python = project.build.built_python()
     defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
     return replace(program, tree="", project=project.travels, defaults=defaults)
 
 
-def forgotten(error_text: str, checkout: Path, copy: Path) -> str:
+def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
     """Return a hint if an error mentions a project file that was not packed, or an empty string.
 
     The error may refer to a file by its path on the machine that ran the command, or to a module by its name.
     """
     for word in _PATH.findall(error_text):
-        for path in _ends(word.strip(".")):
+        for path in _candidate_paths(word.strip(".")):
             if (checkout / path).exists() and not (copy / path).exists():
                 return (
                     f"{path} exists in {checkout} but was not packed: it is ignored by git, links outside the project "
@@ -134,7 +134,7 @@ def forgotten(error_text: str, checkout: Path, copy: Path) -> str:
     return ""
 
 
-def _ends(word: str) -> Iterator[str]:
+def _candidate_paths(word: str) -> Iterator[str]:
     """Yield the relative paths that a word could refer to: each suffix of the path, and the files of a module name."""
     parts = [part for part in word.split("/") if part not in ("", ".", "..")]
     for first in range(len(parts)):

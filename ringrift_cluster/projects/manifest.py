@@ -65,7 +65,7 @@ STAGES = ("initial", "selfplay", "training", "evaluation")
 SHOW, PLAY = "show", "play"
 #: Placeholders that each stage receives in addition to the built-in ones. Preprocessing and training stages also
 #: receive `games` or `data`.
-GIVEN: dict[str, tuple[str, ...]] = {
+STAGE_PLACEHOLDERS: dict[str, tuple[str, ...]] = {
     "initial": (),
     "selfplay": ("games", "model", "weights"),
     "training": ("init", "games_seen", "steps", "learning_rate"),
@@ -74,7 +74,7 @@ GIVEN: dict[str, tuple[str, ...]] = {
     PLAY: ("model",),
 }
 #: The outputs that each stage must produce, without which the pipeline would stall.
-BRINGS: dict[str, dict[str, list[str]]] = {
+REQUIRED_OUTPUTS: dict[str, dict[str, list[str]]] = {
     "initial": {"require_outputs": ["model"]},
     "selfplay": {"require_outputs": ["games"], "require_counts": ["games"]},
     "training": {"require_outputs": ["model"]},
@@ -94,9 +94,9 @@ class NoProject(BadProject):
     """The project directory does not exist, or does not define any stages."""
 
 
-def python_of(checkout: Path, requested: Path | None) -> str:
+def find_python(checkout: Path, requested: Path | None) -> str:
     """Return the project's Python interpreter, or an empty string to use each node's own. Raises BadProject."""
-    file, _ = _described(checkout)
+    file, _ = _locate_manifest(checkout)
     # Do not resolve symbolic links: a virtual environment is identified by the path of its `python` link.
     candidates = (
         [requested.expanduser()] if requested else [checkout / name / "bin/python" for name in (".venv", "venv")]
@@ -133,7 +133,7 @@ class Build(Struct, frozen=True, forbid_unknown_fields=True):
     def commands(self) -> tuple[str, ...]:
         return (self.run,) if isinstance(self.run, str) else self.run
 
-    def python_made(self) -> str:
+    def built_python(self) -> str:
         """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
         environments = [match[1] or ".venv" for command in self.commands for match in _ENVIRONMENT.finditer(command)]
         python = PurePosixPath(self.python or (f"{environments[-1]}/bin/python" if environments else ""))
@@ -177,10 +177,10 @@ class _ProjectFile(Struct, frozen=True):
 
 def find(checkout: Path, python: str, gpus: bool = False) -> Project:
     """Load a project from its `ringrift.toml`, or from the built-in one for a RingRift checkout. Raises BadProject."""
-    return read(*_described(checkout), python, gpus)
+    return read(*_locate_manifest(checkout), python, gpus)
 
 
-def _described(checkout: Path) -> tuple[Path, Path]:
+def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
     """Return the project's `ringrift.toml` and the directory in which its commands run. Raises BadProject."""
     if not checkout.is_dir():
         raise NoProject(f"the directory {checkout} does not exist")
@@ -197,7 +197,7 @@ def _described(checkout: Path) -> tuple[Path, Path]:
     )
 
 
-def shipped(name: str) -> Template:
+def builtin_template(name: str) -> Template:
     """Load a built-in job template. Raises BadProject."""
     path = TEMPLATES / f"{name}.json"
     if not path.is_file():
@@ -230,11 +230,11 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
         project_file = msgspec.convert(tables, _ProjectFile)
-        project_file.build.python_made()
+        project_file.build.built_python()
         stages = [_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
-                _refuse_unfilled(stage, steps)
+                _check_placeholders(stage, steps)
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
@@ -245,17 +245,17 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
 
 def check(name: str, table: Mapping[str, Any], checkout: Path) -> None:
     """Validate a stage's table. Raises BadProject or ValueError."""
-    _refuse_unfilled(_stage(name, table, checkout, "", gpus=False), ())
+    _check_placeholders(_stage(name, table, checkout, "", gpus=False), ())
 
 
-def _refuse_unfilled(stage: ProjectStage, steps: Sequence[str]) -> None:
+def _check_placeholders(stage: ProjectStage, steps: Sequence[str]) -> None:
     """Raise ValueError if a command uses a placeholder that the pipeline does not provide to its stage.
 
     An input list with an unknown name expands to an empty list, so the command would silently receive no inputs.
     """
     input_name = "games" if not steps or stage.name == steps[0] else "data"
-    available = {*GIVEN.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
-    if stage.name not in GIVEN or stage.name == "training":
+    available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
+    if stage.name not in STAGE_PLACEHOLDERS or stage.name == "training":
         available.add(input_name)
     placeholders = {*templates.parameters(stage.program), *templates.list_prefixes(stage.program)} - {
         *templates.BUILT_IN
@@ -297,12 +297,12 @@ def game_config(project: Project, key: str) -> GameConfig:
     return decoded
 
 
-def mark_of(checkout: Path) -> str:
+def checkout_hash(checkout: Path) -> str:
     """Return a short hash of a checkout's path, which distinguishes checkouts with the same directory name."""
     return hashlib.sha256(str(checkout).encode()).hexdigest()[:4]
 
 
-def apart(project: Project, others: Collection[str], first: Path) -> Project:
+def with_unique_template_names(project: Project, others: Collection[str], first: Path) -> Project:
     """Return the project with its templates renamed to avoid the names in `others`, which other checkouts use.
 
     Names can collide because two directories may have the same name, and because the RingRift templates have the same
@@ -312,7 +312,7 @@ def apart(project: Project, others: Collection[str], first: Path) -> Project:
     def named(stage: ProjectStage) -> ProjectStage:
         has_default_name = stage.template == f"{project.checkout.name.lower()}-{stage.name}"
         name = f"{first.name.lower()}-{stage.name}" if has_default_name else stage.template
-        return replace(stage, template=f"{name}-{mark_of(first)}" if name in others else name)
+        return replace(stage, template=f"{name}-{checkout_hash(first)}" if name in others else name)
 
     return replace(project, stages=tuple(map(named, project.stages)))
 
@@ -341,7 +341,7 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
     template_fields = {k: v for k, v in table.items() if k not in _Stage.__struct_fields__}
     if stage_fields.template:
         setting = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
-        base = msgspec.to_builtins(shipped(setting))
+        base = msgspec.to_builtins(builtin_template(setting))
         # Merge `env` and `defaults` with the template's values instead of replacing them.
         added = {
             name: {**base[name], **template_fields[name]}
@@ -356,7 +356,9 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
             raise ValueError(f"[{name}] has an invalid command line in `run`: {error}") from error
         argv = ["{python}" if n == 0 and word in ("python", "python3") else word for n, word in enumerate(words)]
         setting = f"{checkout.name.lower()}-{name}"
-        program = _template(setting, {"cwd": "{tree}", **BRINGS.get(name, {}), **template_fields, "argv": argv})
+        program = _template(
+            setting, {"cwd": "{tree}", **REQUIRED_OUTPUTS.get(name, {}), **template_fields, "argv": argv}
+        )
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
     used_params = templates.parameters(program)
     for unknown_name in [

@@ -29,7 +29,7 @@ FIXTURE_FOLDERS = frozenset(
 #: A directory that contains one of these entries is a virtual environment.
 ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 #: Maximum number of paths listed in one notice.
-MAX_NAMED = 20
+MAX_LISTED_PATHS = 20
 
 
 class Rules(Struct, frozen=True):
@@ -147,15 +147,15 @@ def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: 
             exposed[reason].append(path)
     if refused:
         raise BadProject(
-            f"git tracks secrets that every node could read: {some_of(refused)}. Add the line `PATH` to "
+            f"git tracks secrets that every node could read: {abbreviate_list(refused)}. Add the line `PATH` to "
             f"{root / FILE} to exclude such a file, or `!PATH` to pack it"
         )
     notices = [
-        f"not packed, because the file {reason}: {some_of(files)} (to pack it, add `!PATH` to {FILE})"
+        f"not packed, because the file {reason}: {abbreviate_list(files)} (to pack it, add `!PATH` to {FILE})"
         for reason, files in left_out.items()
     ]
     notices += [
-        f"warning: packed and readable by every node, although the file {reason}: {some_of(files)}"
+        f"warning: packed and readable by every node, although the file {reason}: {abbreviate_list(files)}"
         for reason, files in exposed.items()
     ]
     return packed, notices
@@ -166,7 +166,7 @@ def _is_fixture(path: str) -> bool:
     return name.startswith("test_") or not FIXTURE_FOLDERS.isdisjoint(folders)
 
 
-def some_of(names: Sequence[str]) -> str:
-    """Join up to `MAX_NAMED` names, followed by the number of omitted names."""
-    more = len(names) - MAX_NAMED
-    return ", ".join(sorted(names)[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+def abbreviate_list(names: Sequence[str]) -> str:
+    """Join up to `MAX_LISTED_PATHS` names, followed by the number of omitted names."""
+    more = len(names) - MAX_LISTED_PATHS
+    return ", ".join(sorted(names)[:MAX_LISTED_PATHS]) + (f" and {more} more" if more > 0 else "")

@@ -10,7 +10,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.capabilities import Abilities
-from ringrift_cluster.projects.manifest import mark_of
+from ringrift_cluster.projects.manifest import checkout_hash
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage, Step
@@ -18,10 +18,10 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 
 #: Authors that write settings automatically. A setting with any other author counts as changed by a user.
-WRITERS = ("adopt", "bootstrap")
+AUTOMATIC_AUTHORS = ("adopt", "bootstrap")
 
 #: Maximum length of a project name. It leaves space for the checkout hash within the limit for setting keys.
-MAX_NAME = settings_codec.MAX_KEY - 5
+MAX_PROJECT_NAME_LENGTH = settings_codec.MAX_KEY - 5
 
 Settings = Mapping[str, SettingView]
 
@@ -45,8 +45,8 @@ def project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
     registered = projects(settings)
     existing_name = next((name for name, versions in registered.items() if versions.checkout == str(checkout)), "")
-    name = checkout.name.lower()[:MAX_NAME]
-    return existing_name or (f"{name}-{mark_of(checkout)}" if name in registered else name)
+    name = checkout.name.lower()[:MAX_PROJECT_NAME_LENGTH]
+    return existing_name or (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
 
 
 def first_checkout(settings: Settings, project: str, checkout: Path) -> Path:
@@ -61,7 +61,7 @@ def is_in_place(settings: Settings, checkout: Path) -> bool:
     return any(msgspec.json.decode(value, type=Template).tree == str(checkout) for value in templates)
 
 
-def configs_of(settings: Settings, project: str) -> list[str]:
+def project_configs(settings: Settings, project: str) -> list[str]:
     """Return the game configs that use a project's job templates."""
     templates = {
         name.removeprefix("template/")
@@ -103,14 +103,14 @@ def find(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
     return changes
 
 
-def adopted(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
+def registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
     """Return the cluster's current config for `key` if it uses the same initial template as `wanted`."""
     setting = settings.get(f"config/{key}")
     config = msgspec.json.decode(setting.value, type=GameConfig) if setting else None
     return config if config and config.initial.template == wanted.initial.template else None
 
 
-def remembered(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, Abilities]:
+def stored_abilities(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, Abilities]:
     """Reconstruct the capabilities that were detected when the given configs were last registered."""
     template_settings = {
         key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
@@ -126,13 +126,13 @@ def remembered(settings: Settings, configs: Mapping[str, GameConfig | None]) -> 
     }
 
 
-def is_own(name: str, settings: Settings, wanted: Mapping[str, Raw]) -> bool:
+def is_user_modified(name: str, settings: Settings, wanted: Mapping[str, Raw]) -> bool:
     """Check whether a user has changed a setting since the project was registered.
 
     Return False for a config that uses another initial template, because such a config is replaced entirely.
     """
     setting = settings.get(name)
-    if setting is None or setting.by in WRITERS:
+    if setting is None or setting.by in AUTOMATIC_AUTHORS:
         return False
     old, new = msgspec.json.decode(setting.value), msgspec.json.decode(wanted[name])
     return not name.startswith("config/") or bool(old["initial"]["template"] == new["initial"]["template"])
@@ -145,7 +145,7 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
     """
     extended_settings: dict[str, SettingView] = {}
     for name, value in wanted.items():
-        if not name.startswith("config/") or not is_own(name, settings, wanted):
+        if not name.startswith("config/") or not is_user_modified(name, settings, wanted):
             continue
         setting, new = settings[name], msgspec.json.decode(value, type=GameConfig)
         old = msgspec.json.decode(setting.value, type=GameConfig)

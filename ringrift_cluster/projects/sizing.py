@@ -15,15 +15,15 @@ from statemachine.settings.game_configs import GameConfig
 
 #: Target self-play time between training jobs, and target job duration. Both grow if commands start slowly.
 ROUND_S, JOB_S = 60.0, 20.0
-MOST_JOB_S = 600.0
+MAX_JOB_S = 600.0
 #: Target maximum number of jobs that finish per second in the whole fleet.
-ENDS_PER_S = 5
+MAX_COMPLETIONS_PER_S = 5
 #: A job should last at least this many times as long as its startup.
-START_PART = 5
+MIN_JOB_TO_STARTUP_RATIO = 5
 #: Limits on the games between training jobs: the minimum in total, and the maximum per concurrent job.
-LEAST_GAMES, MOST_GAMES_A_JOB = 20, 500
+MIN_TRAINING_GAMES, MAX_GAMES_PER_JOB = 20, 500
 #: Range for the minimum number of games in a gating match.
-LEAST_TEST, MOST_TEST = 20, 100
+MIN_GATE_FLOOR_GAMES, MAX_GATE_FLOOR_GAMES = 20, 100
 
 
 class ProgramSpeed(Struct, frozen=True):
@@ -39,16 +39,18 @@ class ProgramSpeed(Struct, frozen=True):
 def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
     """Return config/KEY fields for `jobs` concurrent jobs and the speeds of self-play, training and evaluation."""
     play, train, match = (speeds[name] for name in ("selfplay", "training", "evaluation"))
-    job_s = min(max(JOB_S, START_PART * play.start_s, jobs / ENDS_PER_S), MOST_JOB_S)
-    round_s = max(ROUND_S, 2 * job_s, START_PART * train.start_s)
-    games_between = _rounded(min(max(jobs * play.games_in(round_s), LEAST_GAMES), jobs * MOST_GAMES_A_JOB))
+    job_s = min(max(JOB_S, MIN_JOB_TO_STARTUP_RATIO * play.start_s, jobs / MAX_COMPLETIONS_PER_S), MAX_JOB_S)
+    round_s = max(ROUND_S, 2 * job_s, MIN_JOB_TO_STARTUP_RATIO * train.start_s)
+    games_between = _rounded(min(max(jobs * play.games_in(round_s), MIN_TRAINING_GAMES), jobs * MAX_GAMES_PER_JOB))
     # The training window holds as many games as training reads in the time of one round, up to 10 rounds' worth.
     window = _rounded(min(max(train.games_in(round_s), games_between), 10 * games_between))
     group_size = 2 if players == 2 else 2 * players
-    min_games = min(max(jobs * match.games_in(round_s / 2), LEAST_TEST), MOST_TEST)
+    min_games = min(max(jobs * match.games_in(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES)
     groups = math.ceil(min_games / group_size)
     # Split a gating match into two jobs, or more if that saves time.
-    job_count = min(max(2, int(min_games * match.game_s / max(START_PART * match.start_s, 1.0))), max(jobs, 2), groups)
+    job_count = min(
+        max(2, int(min_games * match.game_s / max(MIN_JOB_TO_STARTUP_RATIO * match.start_s, 1.0))), max(jobs, 2), groups
+    )
     min_games = groups * group_size
     return {
         "selfplay": {
@@ -67,7 +69,7 @@ def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> d
     }
 
 
-def in_words(config: GameConfig) -> str:
+def describe_sizes(config: GameConfig) -> str:
     """Summarize a config's pipeline sizes in one line."""
     selfplay, training, gate = config.selfplay, config.training, config.gate
     jobs = f"about {selfplay.job_ms / 1_000:.0f} s" if selfplay.job_ms else f"{selfplay.games_per_job} games"

@@ -24,9 +24,9 @@ from ringrift_cluster.projects.manifest import FILE, PLAY, SHOW, Project, Projec
 from statemachine.settings.templates import Template
 
 #: Timeout for `--help`. Some commands spend a long time on imports before they parse their arguments.
-ANSWER_S = 180.0
+HELP_TIMEOUT_S = 180.0
 #: Number of moves in the trial of the `play` stage.
-TRIED_MOVES = 4
+TRIAL_MOVES = 4
 _OPTION = re.compile(r"--[A-Za-z][\w-]*")
 
 
@@ -83,12 +83,12 @@ def try_stages(
             return _show(stage, program, outputs["selfplay"], key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
             return _play(stage, program, outputs["initial"], key, place, run=run)
-        params, inputs = params_of(stage), inputs_of(stage, project, outputs)
+        params, inputs = trial_params(stage), inputs_of(stage, project, outputs)
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
-                outputs[stage.name] = _empty(place / f"{stage.name}.made")
+                outputs[stage.name] = _create_empty_file(place / f"{stage.name}.made")
                 # Check only built-in projects: a user's command might ignore `--help` and start working.
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
@@ -106,7 +106,7 @@ def try_stages(
         if stage.name == "evaluation" and report.match is None:
             problem = "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        file = outputs[stage.name] = file_of(stage, report, trial.folder.out)
+        file = outputs[stage.name] = stage_output(stage, report, trial.folder.out)
         return StageResult(
             stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, str(file)
         )
@@ -158,7 +158,7 @@ def _play(stage: ProjectStage, program: Template, model: Path, key: str, place: 
         try:
             game = GameProgram(place / PLAY, program, model, key, stage.params)
             try:
-                while len(moves) < TRIED_MOVES and (turn := game.turn(moves)).moves:
+                while len(moves) < TRIAL_MOVES and (turn := game.turn(moves)).moves:
                     moves.append(turn.choice)
             finally:
                 game.close()
@@ -169,7 +169,7 @@ def _play(stage: ProjectStage, program: Template, model: Path, key: str, place: 
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))
 
 
-def params_of(stage: ProjectStage) -> dict[str, str]:
+def trial_params(stage: ProjectStage) -> dict[str, str]:
     """Return the parameters of a stage's work items, with the smaller values for a trial run."""
     players = {"participant_a": "a", "participant_b": "b", "groups": "1"} if stage.name == "evaluation" else {}
     games = {"games": "2"} if stage.name in ("selfplay", "evaluation") else {}
@@ -192,14 +192,14 @@ def inputs_of(stage: ProjectStage, project: Project, outputs: Mapping[str, Path]
     return data | ({"init": outputs["initial"]} if stage.name == "training" else {})
 
 
-def file_of(stage: ProjectStage, report: Report, out: Path) -> Path:
+def stage_output(stage: ProjectStage, report: Report, out: Path) -> Path:
     """Return the output for the next stage: the model, the game file, or a preprocessing stage's first output."""
     kind = {"initial": "model", "training": "model", "selfplay": "games"}.get(stage.name, "")
     paths = [output.path for output in report.outputs if kind in ("", output.kind)]
     return out / paths[0] if paths else out
 
 
-def _empty(path: Path) -> Path:
+def _create_empty_file(path: Path) -> Path:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch()
     return path
@@ -220,7 +220,7 @@ def misfit(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) 
     try:
         result = subprocess.run(
             [*command, "--help"], cwd=cwd, env=dict(env), capture_output=True, text=True, errors="replace",
-            stdin=subprocess.DEVNULL, timeout=ANSWER_S, check=False,
+            stdin=subprocess.DEVNULL, timeout=HELP_TIMEOUT_S, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"cannot run the command with --help to check its options: {error}"

@@ -12,7 +12,7 @@ import click
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.manifest import BadProject
 
-WINS = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
+DEFAULT_SUMMARY_PATTERN = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
 #: For each stage, the prompt text and the kind of its output files.
 QUESTIONS = {
     "initial": ("creates the first model, such as: python init.py --seed {seed} --out {out}/model.pt", "model"),
@@ -34,31 +34,39 @@ def is_needed(checkout: Path) -> bool:
     return False
 
 
-def for_stages(checkout: Path) -> None:
+def prompt_for_stages(checkout: Path) -> None:
     """Prompt for the game config and the four stage commands, asking again after invalid input."""
     click.echo(f"{checkout} has no {manifest.FILE}. Enter the command for each pipeline stage.", err=True)
-    lines = [f"configs = [{_text(click.prompt('game config name', default='hex8_2p', err=True))}]"]
+    lines = [f"configs = [{_toml_string(click.prompt('game config name', default='hex8_2p', err=True))}]"]
     for stage in QUESTIONS:
         while True:
-            table = _asked(stage)
+            table = _prompt_for_stage(stage)
             try:
                 manifest.check(stage, table, checkout)
             except (BadProject, ValueError) as error:
                 click.echo(f"{error}. Try again:", err=True)
                 continue
             break
-        rules = [", ".join(f"{name} = {_text(value)}" for name, value in rule.items()) for rule in table["outputs"]]
-        lines += ["", f"[{stage}]", *(f"{name} = {_text(table[name])}" for name in ("run", "summary") if table[name])]
+        rules = [
+            ", ".join(f"{name} = {_toml_string(value)}" for name, value in rule.items()) for rule in table["outputs"]
+        ]
+        lines += [
+            "",
+            f"[{stage}]",
+            *(f"{name} = {_toml_string(table[name])}" for name in ("run", "summary") if table[name]),
+        ]
         lines += [f"outputs = [{{ {rule} }}]" for rule in rules]
     (checkout / manifest.FILE).write_text("\n".join([*lines, ""]))
 
 
-def _asked(stage: str) -> dict[str, Any]:
+def _prompt_for_stage(stage: str) -> dict[str, Any]:
     """Prompt for one stage and return its TOML table."""
     description, kind = QUESTIONS[stage]
     run = click.prompt(f"the command that {description}\n", err=True)
     if not kind:
-        summary = click.prompt("regular expression that matches the printed match result", default=WINS, err=True)
+        summary = click.prompt(
+            "regular expression that matches the printed match result", default=DEFAULT_SUMMARY_PATTERN, err=True
+        )
         return {"run": run, "summary": summary, "outputs": []}
     rule = {"glob": click.prompt("glob pattern of the output files in {out}", default="*", err=True), "kind": kind}
     if kind != "games":
@@ -74,6 +82,6 @@ def _asked(stage: str) -> dict[str, Any]:
     return {"run": run, "summary": "", "outputs": [rule | {"count": count_rule, "unit": "games"}]}
 
 
-def _text(value: str) -> str:
+def _toml_string(value: str) -> str:
     """Quote a string for TOML, which accepts JSON's escape sequences."""
     return json.dumps(value, ensure_ascii=False)

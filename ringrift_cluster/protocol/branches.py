@@ -14,7 +14,7 @@ MAX_RUNS = 32
 #: Maximum number of members in population-based training (PBT).
 MAX_MEMBERS = 16
 #: Minimum budget. A smaller value is assumed to be a mistake.
-LEAST_GPU_HOURS = 0.001
+MIN_GPU_HOURS = 0.001
 
 
 class BranchStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -50,7 +50,7 @@ class PopulationStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
     vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
     #: Total budget of all members, in hours on the fastest machine that plays the game.
-    gpu_hours: Annotated[float, Meta(ge=LEAST_GPU_HOURS, le=10**6)]
+    gpu_hours: Annotated[float, Meta(ge=MIN_GPU_HOURS, le=10**6)]
 
 
 class PopulationStarted(Struct, frozen=True):

@@ -25,14 +25,14 @@ MAX_RENAMED = 8
 #: Maximum size of malformed JSON that is parsed a second time to produce a better error message.
 MAX_EXPLAINED_BYTES = 1 << 20
 #: Human-readable descriptions of the string patterns, for error messages.
-PATTERN_WORDS = {
+PATTERN_DESCRIPTIONS = {
     NAME: "a name (letters, digits and . _ : @ / + -, starting with a letter or digit)",
     HEX: "a sha256 (64 lower-case hex digits)",
     HEX_OR_NOTHING: "a sha256 (64 lower-case hex digits)",
 }
 
-_UNKNOWN = re.compile(r"Object contains unknown field `(.*?)`(?: - at `\$(.*)`)?", re.DOTALL)
-_UNKNOWN_WORD = re.compile(r"Invalid enum value '?(.*?)'?(?: - at `\$(.*)`)?", re.DOTALL)
+_UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*?)`(?: - at `\$(.*)`)?", re.DOTALL)
+_INVALID_ENUM_VALUE = re.compile(r"Invalid enum value '?(.*?)'?(?: - at `\$(.*)`)?", re.DOTALL)
 _STEP = re.compile(r"\.([^.\[]+)|\[(?:\.\.\.|\d+)\]")
 
 
@@ -43,7 +43,7 @@ class Undecodable(ValueError):  # noqa: N818 - it represents an error response
 def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
     try:
-        return _decoded(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
+        return _decode_with_aliases(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
     except Undecodable as error:
         if isinstance(error.__cause__, msgspec.ValidationError) or len(raw) > MAX_EXPLAINED_BYTES:
             raise
@@ -51,14 +51,14 @@ def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
             text_files.parse_json(text_files.decode(raw))
         except text_files.BadText as syntax_error:
             raise Undecodable(f"JSON is malformed: {syntax_error}") from error
-        if text_files.is_marked(raw):
+        if text_files.has_byte_order_mark(raw):
             raise Undecodable("JSON starts with a byte order mark; save or send it as UTF-8 without one") from error
         raise
 
 
 def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     """Decode msgpack of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
-    return _decoded(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
+    return _decode_with_aliases(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
 def decode_plain(raw: bytes) -> Any:
@@ -71,7 +71,9 @@ def decode_plain(raw: bytes) -> Any:
 
 def decode_values(given: Any, kind: type[T]) -> T:
     """Convert values that may be strings, such as query parameters or tables saved as JSON. Raises Undecodable."""
-    return _decoded(lambda data: msgspec.convert(data, kind, strict=False), given, kind, _same, _same)
+    return _decode_with_aliases(
+        lambda data: msgspec.convert(data, kind, strict=False), given, kind, _identity, _identity
+    )
 
 
 def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
@@ -88,28 +90,28 @@ def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
 def describe_error(error: Exception, kind: Any = None) -> str:
     """Return a readable message for a failure to decode `kind`, with regular expressions replaced by descriptions."""
     text = str(error)
-    if match := _UNKNOWN.fullmatch(text):
+    if match := _UNKNOWN_FIELD.fullmatch(text):
         return text + known_names(match[1], _fields(kind, match[2] or ""), FIELDS.get(match[1], ()))
-    if match := _UNKNOWN_WORD.fullmatch(text):
-        return text + known_names(match[1], _words(kind, match[2] or ""))
-    for pattern, description in PATTERN_WORDS.items():
+    if match := _INVALID_ENUM_VALUE.fullmatch(text):
+        return text + known_names(match[1], _allowed_values(kind, match[2] or ""))
+    for pattern, description in PATTERN_DESCRIPTIONS.items():
         text = text.replace(f"`str` matching regex {pattern!r}", description)
     return text
 
 
-def _same(data: Any) -> Any:
+def _identity(data: Any) -> Any:
     return data
 
 
-def _decoded(
+def _decode_with_aliases(
     decode: Callable[[Any], T], payload: Any, kind: Any, read: Callable[[Any], Any], write: Callable[[Any], Any]
 ) -> T:
     for _ in range(MAX_RENAMED):
         try:
             return decode(payload)
         except UNDECODABLE as error:
-            match = _UNKNOWN.fullmatch(str(error))
-            canonical_name = _meant(match[1], _fields(kind, match[2] or "")) if match else ""
+            match = _UNKNOWN_FIELD.fullmatch(str(error))
+            canonical_name = _canonical_name(match[1], _fields(kind, match[2] or "")) if match else ""
             if not match or not canonical_name:
                 raise Undecodable(describe_error(error, kind)) from error
             data = read(payload)
@@ -119,19 +121,19 @@ def _decoded(
     raise Undecodable(f"too many fields use an alias (limit {MAX_RENAMED}); use the documented field names")
 
 
-def _meant(name: str, known: list[str]) -> str:
+def _canonical_name(name: str, known: list[str]) -> str:
     return next((candidate for candidate in FIELDS.get(name, ()) if candidate in known), "")
 
 
 def _fields(kind: Any, path: str) -> list[str]:
     """Return the field names of the objects at `path` within the type `kind`."""
-    struct_types = [struct for node in _at(kind, path) for struct in _structs(node)]
+    struct_types = [struct for node in _types_at(kind, path) for struct in _structs(node)]
     return list(dict.fromkeys(field.encode_name for struct in struct_types for field in struct.fields))
 
 
-def _words(kind: Any, path: str) -> list[str]:
+def _allowed_values(kind: Any, path: str) -> list[str]:
     """Return the enum and literal values that are valid at `path` within the type `kind`."""
-    member_types = [member for node in _at(kind, path) for member in _members(node)]
+    member_types = [member for node in _types_at(kind, path) for member in _members(node)]
     enums = [
         str(value.value) for member in member_types if isinstance(member, inspect.EnumType) for value in member.cls
     ]
@@ -140,7 +142,7 @@ def _words(kind: Any, path: str) -> list[str]:
     ]
 
 
-def _at(kind: Any, path: str) -> list[inspect.Type]:
+def _types_at(kind: Any, path: str) -> list[inspect.Type]:
     """Return the types at `path` within the type `kind`. The path uses msgspec's notation without the leading $."""
     if kind is None:
         return []
@@ -148,7 +150,7 @@ def _at(kind: Any, path: str) -> list[inspect.Type]:
     kinds = get_args(kind) if isinstance(kind, UnionType) else (kind,)
     nodes: list[inspect.Type] = [inspect.type_info(member) for member in kinds]
     for step in _STEP.finditer(path):
-        nodes = [child for node in nodes for child in _below(node, step[1])]
+        nodes = [child for node in nodes for child in _child_types(node, step[1])]
     return nodes
 
 
@@ -167,7 +169,7 @@ def _structs(node: inspect.Type) -> Iterator[inspect.StructType]:
     return (member for member in _members(node) if isinstance(member, inspect.StructType))
 
 
-def _below(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
+def _child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
     """Yield the types of `field`, or the element types of a list or map if `field` is None."""
     for member in _members(node):
         if field is not None:

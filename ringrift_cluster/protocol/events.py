@@ -60,7 +60,7 @@ class Choice:
     def __init__(self, query: EventQuery) -> None:
         self._query = query
         kind_names = filter(None, map(str.strip, query.kinds.split(",")))
-        self._kinds = frozenset(pair for name in kind_names for pair in _kinds_of(name).items())
+        self._kinds = frozenset(pair for name in kind_names for pair in _matching_kinds(name).items())
         #: Whether the filter depends on an event's work type or game config.
         self.needs_subject = bool(query.type or query.config or any(work_type for _, work_type in self._kinds))
 
@@ -77,17 +77,17 @@ class Choice:
         )
 
 
-def _plain(name: str) -> str:
+def _normalize(name: str) -> str:
     return name.lower().replace("_", "")
 
 
 _ALL: Mapping[str, Mapping[str, str]] = {**{kind: {kind: ""} for kind in KINDS}, **names.EVENTS}
-_BY_NAME = {_plain(name): kinds for name, kinds in _ALL.items()}
+_BY_NAME = {_normalize(name): kinds for name, kinds in _ALL.items()}
 
 
-def _kinds_of(name: str) -> Mapping[str, str]:
+def _matching_kinds(name: str) -> Mapping[str, str]:
     """Return the event kinds that a full or partial name matches, ignoring case and underscores."""
-    normalized = _plain(name)
+    normalized = _normalize(name)
     kinds = _BY_NAME.get(normalized) or {kind: "" for kind in KINDS if normalized and normalized in kind.lower()}
     if not kinds:
         suggestions = similar(name, _ALL, 1, least=0.9) or similar(name, _ALL, 3)

@@ -10,7 +10,7 @@ from statemachine.query_results import Alarm
 
 WEEK_S = 7 * 86_400
 #: The series that are returned by default.
-MAIN = ("games_per_hour", "gpus_busy", "jobs", "pending", "peers_alive")
+DEFAULT_SERIES = ("games_per_hour", "gpus_busy", "jobs", "pending", "peers_alive")
 
 
 class HistoryQuery(
@@ -21,7 +21,7 @@ class HistoryQuery(
         Meta(
             min_length=1, max_length=2048, description="Comma-separated series names. `elo/*` selects all Elo series."
         ),
-    ] = ",".join(MAIN)
+    ] = ",".join(DEFAULT_SERIES)
     begin: Annotated[
         int, Meta(ge=-WEEK_S, le=2**40, description="Start time in Unix seconds. Negative values are relative to now.")
     ] = -86_400

@@ -10,7 +10,7 @@ import httpx
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.UnsupportedProtocol)
 
 
-def text_of(error: Exception) -> str:
+def safe_error_text(error: Exception) -> str:
     """Return the message of an error, without revealing any secret."""
     if isinstance(error, httpx.LocalProtocolError):
         # The original message quotes the invalid header, which may contain the token.
@@ -20,15 +20,15 @@ def text_of(error: Exception) -> str:
 
 def describe_error(error: Exception) -> str:
     """Return a message for a failed request, with the address, the cause and, if known, the fix."""
-    message = text_of(error)
+    message = safe_error_text(error)
     if "CERTIFICATE_VERIFY_FAILED" in message:
         message = f"the server's certificate is not trusted; pass the cluster's ca.crt with --tls-ca: {message}"
     elif isinstance(error, httpx.ConnectError):
         message = _system_error(error) or message
-    return f"{_address_of(error)}{message}"
+    return f"{_address_prefix(error)}{message}"
 
 
-def _address_of(error: Exception) -> str:
+def _address_prefix(error: Exception) -> str:
     """Return the address of a failed request followed by a colon, or an empty string if it is unknown."""
     try:
         url = error.request.url if isinstance(error, httpx.RequestError) else None

@@ -10,10 +10,10 @@ import re
 
 from ringrift_cluster.protocol.problems import Problem
 
-_PLAIN = re.compile(rb"bytes=(?:([0-9]{1,18})-([0-9]{0,18})|-([0-9]{1,18}))")
+_SINGLE_RANGE = re.compile(rb"bytes=(?:([0-9]{1,18})-([0-9]{0,18})|-([0-9]{1,18}))")
 
 
-def admit_range(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) -> None:
+def validate_range(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) -> None:
     """Remove any `Range` header that is not a single byte range from `headers`.
 
     Raises Problem if the range is outside the file. `what` is the name of the file in the error message.
@@ -21,7 +21,7 @@ def admit_range(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) 
     range_values = [value for name, value in headers if name == b"range"]
     if not range_values:
         return
-    match = _PLAIN.fullmatch(range_values[0]) if len(range_values) == 1 else None
+    match = _SINGLE_RANGE.fullmatch(range_values[0]) if len(range_values) == 1 else None
     first, last, suffix = match.groups() if match else (None, None, None)
     if match is None or (first and last and int(last) < int(first)):
         headers[:] = [header for header in headers if header[0] != b"range"]

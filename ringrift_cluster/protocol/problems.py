@@ -31,7 +31,7 @@ class ErrorKind:
     ask_another: bool = False
 
 
-TABLE: dict[str, ErrorKind] = {
+ERROR_KINDS: dict[str, ErrorKind] = {
     # Rejections by the state machine.
     Code.NOT_FOUND: ErrorKind(404, "Not found"),
     Code.CONFLICT: ErrorKind(409, "Conflict with an existing resource"),
@@ -86,7 +86,7 @@ TABLE: dict[str, ErrorKind] = {
     "unexpected": ErrorKind(500, "Internal error"),
 }
 
-REPLICA_CODES = {kind.error: code for code, kind in TABLE.items() if kind.error is not None}
+REPLICA_CODES = {kind.error: code for code, kind in ERROR_KINDS.items() if kind.error is not None}
 
 
 class LeaderHint(Struct, frozen=True):
@@ -145,12 +145,12 @@ def as_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
     if isinstance(error, Refused):
         return Problem(error.code, error.detail)
     code = REPLICA_CODES.get(type(error), "unexpected")
-    return Problem(code, str(error) or TABLE[code].title)
+    return Problem(code, str(error) or ERROR_KINDS[code].title)
 
 
 def problem_headers(problem: Problem) -> dict[str, str]:
     """Return the response headers for a Problem, including those that RFC 9110 specifies for its status."""
-    kind = TABLE[problem.code]
+    kind = ERROR_KINDS[problem.code]
     headers = dict(problem.headers)
     if kind.retry_after_s is not None:
         headers["retry-after"] = str(kind.retry_after_s)
@@ -160,7 +160,7 @@ def problem_headers(problem: Problem) -> dict[str, str]:
 
 
 def problem_document(problem: Problem, instance: str = "", leader: LeaderHint | None = None) -> ProblemDocument:
-    kind = TABLE[problem.code]
+    kind = ERROR_KINDS[problem.code]
     return ProblemDocument(
         type=f"/problems/{problem.code}",
         title=kind.title,

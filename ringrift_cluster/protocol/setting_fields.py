@@ -54,14 +54,14 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
         container[field] = as_text(given) if is_parameter or (isinstance(old_value, str) and is_scalar) else given
         return container[field]
     # A string field stays a string, even if the new value looks like a number.
-    parsed = given if is_parameter or isinstance(old_value, str) else _read(path, given, old_value)
+    parsed = given if is_parameter or isinstance(old_value, str) else _parse_value(path, given, old_value)
     container[field] = given
-    if isinstance(parsed, str) or not _is_good(name, value):
+    if isinstance(parsed, str) or not _is_valid_setting(name, value):
         container[field] = parsed
     return container[field]
 
 
-def template_asked(path: str, value: Any) -> str:
+def template_for_new_parameter(path: str, value: Any) -> str:
     """Return the stage's template name if `path` adds a new stage parameter, which the template must then use.
 
     Return an empty string for any other field. An existing parameter is not checked, because the job may read it
@@ -74,7 +74,7 @@ def template_asked(path: str, value: Any) -> str:
     return template_name if isinstance(template_name, str) else ""
 
 
-def unread(path: str, name: str, template: Template) -> str:
+def unused_parameter_error(path: str, name: str, template: Template) -> str:
     """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
     parameter, parameters = path.rpartition(".")[2], templates.parameters(template)
     return (
@@ -84,7 +84,7 @@ def unread(path: str, name: str, template: Template) -> str:
     )
 
 
-def _is_good(name: str, value: object) -> bool:
+def _is_valid_setting(name: str, value: object) -> bool:
     try:
         settings_codec.decode(name, msgspec.json.encode(value).decode())
     except ValueError:
@@ -92,7 +92,7 @@ def _is_good(name: str, value: object) -> bool:
     return True
 
 
-def _read(path: str, text: str, old: object) -> Any:
+def _parse_value(path: str, text: str, old: object) -> Any:
     """Parse `text` as JSON, or as a loosely written number or boolean if `old` is one. Return other text unchanged."""
     try:
         parsed = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)

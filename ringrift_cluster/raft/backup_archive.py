@@ -57,7 +57,7 @@ class BackupManifest(Struct, frozen=True):
     missing: tuple[BackupFile, ...] = ()
 
 
-class Contents(Struct, frozen=True):
+class BackupContents(Struct, frozen=True):
     """A verified backup. A bare snapshot has no manifest."""
 
     header: Header
@@ -90,40 +90,40 @@ class ArchiveWriter:
         self._tar.addfile(member, source)
 
 
-def read(path: Path) -> Contents:
+def read(path: Path) -> BackupContents:
     """Load and fully verify a backup of either format. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
         is_archive = source.read(len(snapshot_format.MAGIC)) != snapshot_format.MAGIC
         if not is_archive:
             source.seek(0)
-            return Contents(*snapshot_format.read(source))
-    with _members(path) as member:
+            return BackupContents(*snapshot_format.read(source))
+    with _open_archive(path) as member:
         manifest = _decode_manifest(member(MANIFEST).read())
         header, machine = snapshot_format.read(cast(BinaryIO, member(STATE)))
         for file in manifest.files:
             checksum = hashlib.sha256()
             _copy(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
             if checksum.hexdigest() != file.digest:
-                raise _wrong_digest(file)
-    return Contents(header, machine, manifest)
+                raise _digest_mismatch_error(file)
+    return BackupContents(header, machine, manifest)
 
 
 def extract(path: Path, manifest: BackupManifest, store: BlobStore) -> None:
     """Copy the artifacts of an archive into a store, verifying each one. Raises SnapshotDamaged and OSError."""
-    with _members(path) as member:
+    with _open_archive(path) as member:
         for file in manifest.files:
             writer = store.writer()
             try:
                 _copy(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
                 writer.commit(file.digest)
             except WrongDigest as error:
-                raise _wrong_digest(file) from error
+                raise _digest_mismatch_error(file) from error
             finally:
                 writer.abandon()  # Removes the partial file unless it was committed.
 
 
 @contextmanager
-def _members(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
+def _open_archive(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
     """Open an archive and yield a function that opens a member. Member names are never used as paths."""
     try:
         with tarfile.open(path, "r:") as tar:
@@ -161,5 +161,5 @@ def _copy(source: IO[bytes], write: Callable[[bytes], object]) -> None:
         write(chunk)
 
 
-def _wrong_digest(file: BackupFile) -> SnapshotDamaged:
+def _digest_mismatch_error(file: BackupFile) -> SnapshotDamaged:
     return SnapshotDamaged(f"the content of {file} does not match its digest")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 #: Evicted entries are deleted from the list once there are more than this many.
-_CUT = 4096
+_EVICTION_BATCH_SIZE = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class EntryBuffer:
         #: Every regular entry after this log index is in the buffer.
         self._start = start
         self._subscribers: dict[int, Callable[[], None]] = {}
-        self._tickets = 0
+        self._last_subscription_id = 0
 
     def append(self, applied: AppliedEntry) -> None:
         with self._lock:
@@ -54,7 +54,7 @@ class EntryBuffer:
                 self._head += 1
                 self._bytes -= len(evicted.entry)
                 self._start = evicted.index
-            if self._head > _CUT:
+            if self._head > _EVICTION_BATCH_SIZE:
                 del self._entries[: self._head]
                 self._head = 0
 
@@ -84,9 +84,9 @@ class EntryBuffer:
     def subscribe(self, wake: Callable[[], None]) -> int:
         """Register `wake` to be called on the consensus thread after entries are applied. It must not block."""
         with self._lock:
-            self._tickets += 1
-            self._subscribers[self._tickets] = wake
-            return self._tickets
+            self._last_subscription_id += 1
+            self._subscribers[self._last_subscription_id] = wake
+            return self._last_subscription_id
 
     def unsubscribe(self, ticket: int) -> None:
         with self._lock:

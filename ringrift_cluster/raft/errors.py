@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 #: Repair instructions for a voter that finds corrupt data in its files. The other voters have a complete copy.
-REPAIR = (
+REPAIR_INSTRUCTIONS = (
     "if other voters are running, run `ringrift-node voters remove` with this voter's name, move its raft directory "
     "elsewhere, restart it and run `ringrift-node voters add`; if this is the only voter, do not remove anything and "
     "run `ringrift-node raft recover --accept-damage` to recover the data that is still readable"
@@ -22,7 +22,7 @@ class DataDirLocked(RaftError):  # noqa: N818
     """Another process is using the data directory."""
 
 
-class MembersContradict(RaftError):  # noqa: N818
+class NodeIdMismatch(RaftError):  # noqa: N818
     """The data directory was created for a different node ID."""
 
 

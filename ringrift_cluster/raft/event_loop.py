@@ -22,7 +22,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
-from executors.storage.disk_errors import DiskTrouble, trouble_behind
+from executors.storage.disk_errors import DiskError, find_disk_cause
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError, Removed
 from ringrift_cluster.raft.handshake import Security
@@ -30,7 +30,7 @@ from ringrift_cluster.raft.log_store import SqliteStore
 from ringrift_cluster.raft.messages import Hello, Message, Raft, Welcome
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotDir
-from ringrift_cluster.raft.status import QuorumLog, aged
+from ringrift_cluster.raft.status import QuorumLog, status_with_current_age
 from ringrift_cluster.raft.transport import Transport
 from ringrift_cluster.raft.voter import Voter
 from statemachine.errors import Halt
@@ -39,9 +39,9 @@ from statemachine.replica import Halted, ReplicaStatus
 log = logging.getLogger(__name__)
 
 TICK_S = 0.02
-DISK_CHECK_S = 1.0
+DISK_CHECK_INTERVAL_S = 1.0
 #: Maximum number of queued calls from other threads.
-MAX_CALLS = 20_000
+MAX_QUEUED_CALLS = 20_000
 
 Call = Callable[[], object]
 #: A future on a caller's event loop, and the result to set on it.
@@ -57,7 +57,7 @@ class ConsensusThread:
         #: The explanation, if the cluster has removed this node from the voters.
         self.removed: str | None = None
         #: The disk fault, if the voter stopped because it currently cannot write.
-        self.disk_trouble: DiskTrouble | None = None
+        self.disk_trouble: DiskError | None = None
         self._calls: deque[Call] = deque()
         self._lock = threading.Lock()
         self._woken = False
@@ -92,10 +92,10 @@ class ConsensusThread:
     @property
     def overloaded(self) -> bool:
         """Whether the call queue is full, so that new calls should be rejected."""
-        return len(self._calls) >= MAX_CALLS
+        return len(self._calls) >= MAX_QUEUED_CALLS
 
     def status(self) -> ReplicaStatus:
-        return aged(self.voter)
+        return status_with_current_age(self.voter)
 
     def run(self) -> None:
         """Run the event loop until the voter stops. This is the thread's entry point."""
@@ -201,7 +201,7 @@ class ConsensusThread:
             task = self.voter.take_task()
             if task is not None:
                 self._start_task(task)
-            if loop.time() - disk_checked_at > DISK_CHECK_S:
+            if loop.time() - disk_checked_at > DISK_CHECK_INTERVAL_S:
                 disk_checked_at = loop.time()
                 self._check_disk()
 
@@ -309,7 +309,7 @@ class ConsensusThread:
             reason,
             exc_info=None if isinstance(failure, RaftError | Halt) else failure,
         )
-        self.disk_trouble = trouble_behind(failure, self.config.data_dir)
+        self.disk_trouble = find_disk_cause(failure, self.config.data_dir)
         self.voter.halt(reason)
 
     async def _close(self, *, orderly: bool) -> None:
@@ -319,17 +319,17 @@ class ConsensusThread:
         if orderly:
             self.voter.halt("this voter was stopped")
         while self._calls:
-            self._while_closing(self._calls.popleft())
+            self._run_during_shutdown(self._calls.popleft())
         self._flush()
         await self._transport.stop()
         self._work.shutdown(cancel_futures=True)
         batch = self.voter.last_batch() if orderly else None
         if batch is not None:
-            self._while_closing(partial(self._store.write, batch))
+            self._run_during_shutdown(partial(self._store.write, batch))
         self._store.close()
         self._lock_file.close()
 
-    def _while_closing(self, call: Call) -> None:
+    def _run_during_shutdown(self, call: Call) -> None:
         """Run a remaining call during shutdown. Disk errors are only logged, as they affect no acknowledged write."""
         try:
             call()

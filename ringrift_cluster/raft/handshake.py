@@ -22,13 +22,13 @@ from typing import Protocol
 
 from ringrift_cluster.connections.listener import PendingConnection, PendingConnections
 from ringrift_cluster.raft.messages import (
-    MAX_GREETING_BYTES,
-    Greeting,
+    MAX_HANDSHAKE_BYTES,
+    HandshakeMessage,
     Hello,
     Message,
     Proof,
     Welcome,
-    decode_greeting,
+    decode_handshake_message,
     encode,
 )
 from ringrift_cluster.raft.status import Counters
@@ -78,7 +78,7 @@ class Security:
     clear_too: bool = False
 
 
-class Greeter(Protocol):
+class HandshakeCallbacks(Protocol):
     """Voter callbacks that a handshake invokes on the transport's event loop.
 
     `Membership` documents the first three methods.
@@ -95,7 +95,7 @@ class Greeter(Protocol):
         ...
 
 
-class Greetings:
+class HandshakeReader:
     """Reads the frames of a handshake in order."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
@@ -105,14 +105,14 @@ class Greetings:
     async def next_bytes(self) -> bytes:
         """Read the next frame. Raises HandshakeFailed if the frame is too large."""
         size = int.from_bytes(await self._reader.readexactly(4), "big")
-        if size > MAX_GREETING_BYTES:
+        if size > MAX_HANDSHAKE_BYTES:
             raise HandshakeFailed("handshake message exceeds the size limit")
         data = await self._reader.readexactly(size)
         self.read_bytes += 4 + size
         return data
 
-    async def next(self) -> Greeting:
-        return decode_greeting(await self.next_bytes())
+    async def next(self) -> HandshakeMessage:
+        return decode_handshake_message(await self.next_bytes())
 
 
 class Handshake:
@@ -121,7 +121,7 @@ class Handshake:
     def __init__(
         self,
         security: Security,
-        greeter: Greeter,
+        greeter: HandshakeCallbacks,
         counters: Counters,
         pending: PendingConnections,
         dials: Callable[[str], bool],
@@ -135,7 +135,7 @@ class Handshake:
 
     async def shake(
         self,
-        greetings: Greetings,
+        greetings: HandshakeReader,
         writer: asyncio.StreamWriter,
         dialed: str | None,
         pending: PendingConnection | None,
@@ -149,7 +149,7 @@ class Handshake:
         our_bytes = encode(our_hello)
         writer.write(prefixed(our_bytes))
         their_bytes = await greetings.next_bytes()
-        their_hello = decode_greeting(their_bytes)
+        their_hello = decode_handshake_message(their_bytes)
         if not isinstance(their_hello, Hello) or (dialed is not None and their_hello.node_id != dialed):
             raise HandshakeFailed(f"expected a Hello message from {dialed or 'the peer'}")
         self._check_certificate(writer, their_hello.node_id)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 Done = Callable[[str | None], None]
 
 #: Number of heartbeat intervals after which a `TimeoutNow` that had no effect is sent again.
-ORDER_AGAIN_HEARTBEATS = 2
+TIMEOUT_NOW_RETRY_HEARTBEATS = 2
 
 
 @dataclass(slots=True)
@@ -49,7 +49,7 @@ class LeadershipTransfer:
     hold_until: float = 0.0
     #: The recipient of each `TimeoutNow` sent so far.
     ordered: list[str] = field(default_factory=list)
-    order_at: float = 0.0
+    next_timeout_now_at: float = 0.0
 
 
 def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
@@ -64,7 +64,7 @@ def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> Non
         voter.proposals.held = True
         transfer.target = target
         transfer.ordered.clear()
-        transfer.order_at = now
+        transfer.next_timeout_now_at = now
         transfer.hold_until = now + voter.timing.election_min_s
     transfer.callers.append(_Caller(now + timeout_s, done, leader))
 
@@ -90,7 +90,7 @@ def advance(voter: Voter, now: float) -> None:
     if voter.raft.role != LEADER or now >= transfer.hold_until:
         voter.proposals.held = False
         return
-    if now < transfer.order_at:
+    if now < transfer.next_timeout_now_at:
         return
     successor = _successor(voter)
     if successor is None:
@@ -101,7 +101,7 @@ def advance(voter: Voter, now: float) -> None:
         # proposals.
         transfer.hold_until = now + timing.election_max_s
     transfer.ordered.append(successor)
-    transfer.order_at = now + ORDER_AGAIN_HEARTBEATS * timing.heartbeat_s
+    transfer.next_timeout_now_at = now + TIMEOUT_NOW_RETRY_HEARTBEATS * timing.heartbeat_s
 
 
 def _successor(voter: Voter) -> str | None:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, Protocol
 
-from ringrift_cluster.raft.errors import REPAIR, Diverged, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, Diverged, JournalDamaged
 from ringrift_cluster.raft.messages import LogEntry
 from ringrift_cluster.raft.voter_list import Configurations
 
@@ -71,12 +71,12 @@ class Journal:
         #: The voter configurations found in the log entries.
         self.configurations = Configurations()
         for data, index, _ in self._entries:
-            self._note_configuration(data, index)
+            self._track_configuration(data, index)
         for previous, current in zip(self._entries, self._entries[1:], strict=False):
             if current[1] != previous[1] + 1 or current[2] < previous[2]:
                 raise JournalDamaged(
                     f"the journal has a gap: entry {current[1]} of term {current[2]} follows entry {previous[1]} "
-                    f"of term {previous[2]}; {REPAIR}"
+                    f"of term {previous[2]}; {REPAIR_INSTRUCTIONS}"
                 )
 
     # Journal interface for pysyncobj
@@ -91,15 +91,15 @@ class Journal:
         self._batch.entries.append(entry)
         self.size_bytes += len(command)
         self._dirty = True
-        self._note_configuration(command, idx)
+        self._track_configuration(command, idx)
 
-    def _note_configuration(self, data: bytes, index: int) -> None:
+    def _track_configuration(self, data: bytes, index: int) -> None:
         if data[0] != CONFIGURATION:
             return
         try:
             self.configurations.added(index, data[1:])
         except ValueError as error:
-            raise JournalDamaged(f"{error}; {REPAIR}") from error
+            raise JournalDamaged(f"{error}; {REPAIR_INSTRUCTIONS}") from error
 
     def clear(self) -> NoReturn:
         raise Diverged("pysyncobj unexpectedly tried to clear the journal")

@@ -24,9 +24,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
 
-from executors.storage.disk_errors import is_damage, trouble_with
+from executors.storage.disk_errors import diagnose_error, is_corruption
 from executors.storage.durable_files import sync_descriptor
-from ringrift_cluster.raft.errors import REPAIR, DiskFailed, JournalDamaged, JournalUnused, RaftError
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged, JournalUnused, RaftError
 from ringrift_cluster.raft.log import SCHEMA, Batch, StoredLog
 from ringrift_cluster.raft.messages import LogEntry
 
@@ -93,8 +93,8 @@ CREATE TABLE entries (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGE
 CREATE TABLE facts (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 """
 #: Number of pages after which the write-ahead log is checkpointed and restarted, and its size in bytes by then.
-LOG_PAGES = 1000
-LOG_BYTES = 32 + (LOG_PAGES + 64) * (24 + 4096)
+WAL_CHECKPOINT_PAGES = 1000
+WAL_BYTES = 32 + (WAL_CHECKPOINT_PAGES + 64) * (24 + 4096)
 #: Name of the summary row in the `facts` table.
 _SUMMARY = "seal"
 
@@ -119,7 +119,7 @@ class LogSummary:
 
     def encode(self, facts: Mapping[str, str]) -> str:
         body = f"{self.batch} {self.first} {self.last} {self.base:08x} {self.tail:08x}"
-        return f"{body} {_check(body, facts):08x}"
+        return f"{body} {_summary_checksum(body, facts):08x}"
 
     @classmethod
     def decode(cls, text: str, facts: Mapping[str, str]) -> LogSummary:
@@ -132,11 +132,11 @@ class LogSummary:
         return summary
 
 
-def _check(body: str, facts: Mapping[str, str]) -> int:
+def _summary_checksum(body: str, facts: Mapping[str, str]) -> int:
     return zlib.crc32(repr((body, sorted(facts.items()))).encode("utf-8", "surrogatepass"))
 
 
-def _connect_to_read(path: Path) -> sqlite3.Connection:
+def _connect_read_only(path: Path) -> sqlite3.Connection:
     # `as_uri` escapes `#`, `?` and `%` in the path.
     uri = f"{path.absolute().as_uri()}?mode=ro"
     db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
@@ -167,7 +167,7 @@ class SqliteStore:
         self.path = path
         self._mark_file: MarkFile | None = None
         #: The high-water mark, and an explanation if the mark file is corrupt.
-        self.mark, self.mark_problem = self._look_at_mark()
+        self.mark, self.mark_problem = self._load_mark()
         try:
             is_missing_or_empty = not path.exists() or path.stat().st_size == 0
         except OSError as error:
@@ -181,21 +181,21 @@ class SqliteStore:
         try:
             # The connection may be used by a thread other than the one that opened it, but never concurrently.
             if read_only:
-                self._db = _connect_to_read(path)
+                self._db = _connect_read_only(path)
             else:
                 self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         except sqlite3.Error as error:
             self._give_up("opened", error)
         try:
             self._open(read_only=read_only)
-            self._own_facts, self.summary = self._read_facts()
+            self._metadata, self.summary = self._read_facts()
             #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
             self.behind = self._lag()
             if self.behind and not behind_is_fine:
-                raise JournalDamaged(f"{self.behind}; {REPAIR}")
+                raise JournalDamaged(f"{self.behind}; {REPAIR_INSTRUCTIONS}")
             if not read_only:
-                self._lengthen_log()
-                self._mark_file = MarkFile(path, Mark(self._own_facts.get("log_id", ""), self.summary.batch))
+                self._preallocate_wal()
+                self._mark_file = MarkFile(path, Mark(self._metadata.get("log_id", ""), self.summary.batch))
         except (sqlite3.Error, OSError) as error:
             self._db.close()
             self._give_up("opened", error)
@@ -203,7 +203,7 @@ class SqliteStore:
             self._db.close()
             raise
 
-    def _lengthen_log(self) -> None:
+    def _preallocate_wal(self) -> None:
         """Preallocate the write-ahead log to the size that it reaches between two checkpoints.
 
         While the file grows, each sync waits for the file system to record the new length, and voters that share a disk
@@ -211,21 +211,21 @@ class SqliteStore:
         """
         path = self.path.with_name(f"{self.path.name}-wal")
         with path.open("ab") as file:
-            file.write(bytes(max(LOG_BYTES - file.tell(), 0)))
+            file.write(bytes(max(WAL_BYTES - file.tell(), 0)))
             file.flush()
             sync_descriptor(file.fileno())
 
     def _give_up(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
         """Raise JournalDamaged if SQLite reported corruption, or DiskFailed for any other error."""
-        if is_damage(error):
+        if is_corruption(error):
             raise self._damaged(f"cannot be {failed_action} ({error})") from error
-        disk_error = trouble_with(self.path, error)
+        disk_error = diagnose_error(self.path, error)
         raise DiskFailed(f"the journal {self.path} cannot be {failed_action}: {disk_error}") from disk_error
 
     def _damaged(self, problem: str) -> JournalDamaged:
-        return JournalDamaged(f"the journal {self.path} {problem}; {REPAIR}")
+        return JournalDamaged(f"the journal {self.path} {problem}; {REPAIR_INSTRUCTIONS}")
 
-    def _look_at_mark(self) -> tuple[Mark | None, str]:
+    def _load_mark(self) -> tuple[Mark | None, str]:
         try:
             return read_mark(self.path), ""
         except OSError as error:
@@ -242,7 +242,7 @@ class SqliteStore:
             execute("PRAGMA synchronous=FULL")
             execute("PRAGMA fullfsync=ON")  # On macOS, also flush the drive's cache at commits and checkpoints.
             # Syncing a write-ahead log that is being overwritten is twice as fast as syncing one that is growing.
-            execute(f"PRAGMA wal_autocheckpoint={LOG_PAGES}")
+            execute(f"PRAGMA wal_autocheckpoint={WAL_CHECKPOINT_PAGES}")
             execute("PRAGMA cache_size=-8192")
             (mode,) = execute("PRAGMA journal_mode=WAL").fetchone()
             if mode != "wal":
@@ -293,7 +293,7 @@ class SqliteStore:
         mark = self.mark
         if mark is None:
             return ""
-        log_id = self._own_facts.get("log_id", "")
+        log_id = self._metadata.get("log_id", "")
         if mark.log_id not in ("", log_id):
             return (
                 f"the journal {self.path} and its high-water mark file have different log IDs: "
@@ -317,7 +317,7 @@ class SqliteStore:
         """Yield every entry in order. Raises JournalDamaged at the first corrupt or missing entry."""
         for entry, problem in self.walk():
             if problem:
-                raise JournalDamaged(f"{problem}; {REPAIR}")
+                raise JournalDamaged(f"{problem}; {REPAIR_INSTRUCTIONS}")
             if entry is not None:
                 yield entry
 
@@ -363,22 +363,22 @@ class SqliteStore:
         execute = self._db.execute
         try:
             execute("BEGIN IMMEDIATE")
-            summary = self._extended(self._shortened(batch), batch.entries)
-            facts = {**self._own_facts, **batch.facts}
+            summary = self._insert_entries(self._apply_deletions(batch), batch.entries)
+            facts = {**self._metadata, **batch.facts}
             for row in (*batch.facts.items(), (_SUMMARY, summary.encode(facts))):
                 execute("INSERT INTO facts VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", row)
             execute("COMMIT")
         except sqlite3.Error as error:
-            disk_error = trouble_with(self.path, error)
+            disk_error = diagnose_error(self.path, error)
             raise DiskFailed(
                 f"writing the journal {self.path} failed, and the voter must stop because the disk state is unknown: "
                 f"{disk_error}"
             ) from disk_error
-        self._own_facts, self.summary = facts, summary
+        self._metadata, self.summary = facts, summary
         if self._mark_file is not None:
             self._mark_file.write(Mark(facts.get("log_id", ""), summary.batch))
 
-    def _shortened(self, batch: Batch) -> LogSummary:
+    def _apply_deletions(self, batch: Batch) -> LogSummary:
         """Apply the batch's deletions. Return the summary of the remaining log, with the new batch number."""
         execute = self._db.execute
         summary = self.summary
@@ -410,7 +410,7 @@ class SqliteStore:
             raise sqlite3.DatabaseError(f"entry {index} is missing")
         return int(row[0])
 
-    def _extended(self, summary: LogSummary, entries: list[LogEntry]) -> LogSummary:
+    def _insert_entries(self, summary: LogSummary, entries: list[LogEntry]) -> LogSummary:
         if not entries:
             return summary
         tail = summary.tail

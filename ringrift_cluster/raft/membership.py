@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from ringrift_cluster.raft.errors import DiskLost, MembersContradict
+from ringrift_cluster.raft.errors import DiskLost, NodeIdMismatch
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.messages import Hello, Welcome
 from statemachine.replica import Configuration
@@ -33,7 +33,7 @@ WELCOME = Welcome(reason="", detail="")
 
 
 @dataclass(frozen=True, slots=True)
-class _Listed:
+class _ConfigurationView:
     """Values derived from one configuration, from this voter's point of view."""
 
     configuration: Configuration
@@ -66,10 +66,10 @@ class Membership:
         self.dismissed: str | None = None
         #: Nodes that receive entries although they are not in any configuration yet.
         self.invited: set[str] = set()
-        self._listed: _Listed | None = None
+        self._listed: _ConfigurationView | None = None
         stored_id, stored_voters = journal.fact("node_id"), journal.fact("voters")
         if stored_id and stored_id != node_id:
-            raise MembersContradict(
+            raise NodeIdMismatch(
                 f"the data directory belongs to voter {stored_id}, but this node is {node_id}; "
                 "start this node with its own data directory"
             )
@@ -91,7 +91,7 @@ class Membership:
             journal.set_fact("log_id", log_id)
         #: Each other voter's log ID, and whether that log has ever been seen as admitted.
         self._known: dict[str, list[str | bool]] = json.loads(journal.fact("known_logs") or "{}")
-        self._consider_admission()
+        self._admit_if_eligible()
 
     # Cluster configuration
 
@@ -103,20 +103,20 @@ class Membership:
     @property
     def voters(self) -> tuple[str, ...]:
         """The sorted node IDs of the current voters."""
-        return self._lists().names
+        return self._configuration_view().names
 
     @property
     def others(self) -> tuple[str, ...]:
-        return self._lists().others
+        return self._configuration_view().others
 
-    def _lists(self) -> _Listed:
+    def _configuration_view(self) -> _ConfigurationView:
         """Return the values derived from the current configuration, cached because every message needs them."""
         configuration = self._configurations.effective
         view = self._listed
         if view is None or view.configuration is not configuration:
             names = tuple(sorted(configuration.names))
             others = tuple(n for n in names if n != self.node_id)
-            view = self._listed = _Listed(configuration, names, others, configuration.of(self.node_id))
+            view = self._listed = _ConfigurationView(configuration, names, others, configuration.of(self.node_id))
         return view
 
     @property
@@ -153,7 +153,7 @@ class Membership:
     @property
     def admitted(self) -> bool:
         """Whether this voter may vote, campaign and count toward a quorum."""
-        return self._is_us(self._lists().own)
+        return self._is_us(self._configuration_view().own)
 
     def _is_us(self, own_record: VoterInfo | None) -> bool:
         """Return whether the configuration record for this node ID refers to this voter's current log."""
@@ -181,12 +181,12 @@ class Membership:
         committed = self.committed(commit)
         if not committed.index:
             return None
-        view = self._lists()
+        view = self._configuration_view()
         own_record = view.own if committed is view.configuration else committed.of(self.node_id)
         if self._is_us(own_record):
             self._journal.set_fact("joining", "")
         elif not self.joining and not self._waits(committed):
-            return f"{self.node_id} is no longer a voter of the cluster (current voters: {_listed(committed)})"
+            return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
         return None
 
     def _waits(self, committed: Configuration) -> bool:
@@ -235,7 +235,7 @@ class Membership:
         if log_record is not None and not log_record[1]:
             self._record(peer, str(log_record[0]), admitted=True)
 
-    def log_of(self, peer: str) -> str:
+    def peer_log_id(self, peer: str) -> str:
         """Return a peer's latest log ID if that log was admitted or invited, or an empty string otherwise."""
         if peer == self.node_id:
             return self.log_id
@@ -267,7 +267,8 @@ class Membership:
                 return Welcome("not_a_voter", f"{peer} is not configured as a peer voter of {self.node_id}")
             return Welcome(
                 "removed",
-                f"{peer} is not a voter of the cluster (current voters: {_listed(committed)}) and continues as a "
+                f"{peer} is not a voter of the cluster (current voters: {_format_voters(committed)}) and "
+                "continues as a "
                 f"follower; run `ringrift-node voters add {peer}` to make it a voter",
             )
         if not committed.index and not hello.configured and tuple(sorted(hello.voters)) != self._names:
@@ -312,7 +313,7 @@ class Membership:
                 self.dismissed = answer.detail
             return
         self._accepted_by[hello.node_id] = self._welcomed_by[hello.node_id] = hello.cluster_id
-        self._consider_admission()
+        self._admit_if_eligible()
 
     def connected(self, peer: str) -> None:
         """Handle a newly established connection.
@@ -322,14 +323,14 @@ class Membership:
         """
         if not self.admitted and peer in self._welcomed_by:
             self._accepted_by[peer] = self._welcomed_by[peer]
-            self._consider_admission()
+            self._admit_if_eligible()
 
     def lost(self, peer: str) -> None:
         """Handle a closed connection."""
         if not self.admitted:
             self._accepted_by.pop(peer, None)
 
-    def _consider_admission(self) -> None:
+    def _admit_if_eligible(self) -> None:
         if self.joining or self._journal.fact("admitted"):
             return
         others = [n for n in self._names if n != self.node_id]
@@ -352,5 +353,5 @@ class Membership:
                 return
 
 
-def _listed(configuration: Configuration) -> str:
+def _format_voters(configuration: Configuration) -> str:
     return ", ".join(sorted(configuration.names))

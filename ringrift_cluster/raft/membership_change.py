@@ -39,7 +39,7 @@ Outcome: TypeAlias = Configuration | ReplicaError
 Done = Callable[[Outcome], None]
 
 #: Delay after an election before the leader adds the log IDs that it has learned to the configuration.
-COMPLETE_LIST_S = 0.5
+RECORD_LOG_IDS_DELAY_S = 0.5
 
 
 @dataclass(slots=True)
@@ -91,7 +91,7 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
     If the node is already a voter with that log ID, update its addresses.
     """
     configuration, now = voter.membership.configuration, voter.clock()
-    if _repeats(voter, f"add {new.node}", request, done):
+    if _deduplicate_request(voter, f"add {new.node}", request, done):
         return
     refusal = refuses(voter, f"adding {new.node}")
     existing = configuration.of(new.node)
@@ -109,7 +109,7 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
         done(configuration)
     elif existing is not None:
         voter.changes.running = MembershipChange(
-            f"add {new.node}", request, [done], now + _patience_s(voter), moves=new
+            f"add {new.node}", request, [done], now + _precondition_timeout_s(voter), moves=new
         )
         step(voter, now)
     else:
@@ -121,11 +121,11 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
 def remove(voter: Voter, node: str, request: str, done: Done) -> None:
     """Remove `node` from the voters."""
     configuration, now = voter.membership.configuration, voter.clock()
-    if _repeats(voter, f"remove {node}", request, done):
+    if _deduplicate_request(voter, f"remove {node}", request, done):
         return
     refusal = refuses(voter, f"removing {node}")
     if refusal is None and configuration.of(node) is None:
-        refusal = ChangeRefused(f"{node} is not a voter (current voters: {_listed(configuration.voters)})")
+        refusal = ChangeRefused(f"{node} is not a voter (current voters: {_format_voters(configuration.voters)})")
     if refusal is None and len(configuration.voters) == 1:
         refusal = ChangeRefused(f"cannot remove {node}: it is the last voter, and a cluster needs at least one")
     if refusal is None and node == voter.node_id:
@@ -133,11 +133,13 @@ def remove(voter: Voter, node: str, request: str, done: Done) -> None:
     if refusal is not None:
         done(refusal)
     else:
-        voter.changes.running = MembershipChange(f"remove {node}", request, [done], now + _patience_s(voter), goes=node)
+        voter.changes.running = MembershipChange(
+            f"remove {node}", request, [done], now + _precondition_timeout_s(voter), goes=node
+        )
         step(voter, now)
 
 
-def _repeats(voter: Voter, description: str, request: str, done: Done) -> bool:
+def _deduplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
     """Deduplicate a retried request. Return True if it is in progress or was the last one to be committed."""
     change, configuration = voter.changes.running, voter.membership.configuration
     if change is not None and change.text == description and (change.request == request or not request):
@@ -164,7 +166,7 @@ def refuses(voter: Voter, action: str) -> ReplicaError | None:
     return None
 
 
-def _patience_s(voter: Voter) -> float:
+def _precondition_timeout_s(voter: Voter) -> float:
     """Return how long a change waits for preconditions that a newly elected leader will soon meet."""
     return 2 * voter.timing.election_min_s
 
@@ -173,27 +175,28 @@ def not_yet(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRe
     """Return the error that prevents appending this voter list now, or None."""
     if not _own_term_committed(voter):
         return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
-    if not voter.membership.configuration.index or not _settled(voter):
+    if not voter.membership.configuration.index or not _is_configuration_applied(voter):
         return ChangeRefused("a majority has not applied the previous voter configuration yet; retry the request")
-    unreachable = sorted(v.node for v in voters if not _answers(voter, v.node, now))
+    unreachable = sorted(v.node for v in voters if not _is_responsive(voter, v.node, now))
     if 2 * (len(voters) - len(unreachable)) > len(voters):
         return None
     return ChangeRefused(
-        f"a majority of the resulting voters ({_listed(voters)}) must be reachable, but {', '.join(unreachable)} "
+        f"a majority of the resulting voters ({_format_voters(voters)}) must be reachable, but "
+        f"{', '.join(unreachable)} "
         f"{'is' if len(unreachable) == 1 else 'are'} not responding; start the unreachable voters first"
     )
 
 
-def _answers(voter: Voter, peer: str, now: float) -> bool:
+def _is_responsive(voter: Voter, peer: str, now: float) -> bool:
     if peer == voter.node_id:
         return True
     # pysyncobj initializes a peer's last response time at the election or when the peer is added, so also require a
     # real response in this term.
-    responded_in_term = voter.replication.heard_in.get(peer) == voter.raft.term
-    return responded_in_term and peer not in voter.replication.excluded and not _is_silent(voter, peer, now)
+    responded_in_term = voter.replication.last_response_term.get(peer) == voter.raft.term
+    return responded_in_term and peer not in voter.replication.excluded and not _is_unreachable(voter, peer, now)
 
 
-def _is_silent(voter: Voter, peer: str, now: float) -> bool:
+def _is_unreachable(voter: Voter, peer: str, now: float) -> bool:
     return now - voter.raft.answered_at.get(peer, 0.0) > 2 * voter.timing.election_min_s
 
 
@@ -201,7 +204,7 @@ def _own_term_committed(voter: Voter) -> bool:
     return voter.journal.term_at(voter.raft.commit) == voter.raft.term
 
 
-def _settled(voter: Voter) -> bool:
+def _is_configuration_applied(voter: Voter) -> bool:
     """Return whether the current configuration is committed and a majority of its voters has applied it."""
     configuration = voter.membership.configuration
     if configuration.index > voter.raft.commit:
@@ -224,12 +227,12 @@ def step(voter: Voter, now: float) -> None:
         changes.led_term, changes.led_since = voter.raft.term, now
     change = changes.running
     if change is None or not configuration.index:
-        _complete_list(voter, now)
+        _record_log_ids(voter, now)
     if change is None:
         return
     if change.index:
         configuration = voter.membership.configuration
-        if _settled(voter) and configuration.index >= change.index:
+        if _is_configuration_applied(voter) and configuration.index >= change.index:
             _finish(voter, configuration)
     elif change.joins is not None:
         _catch_up(voter, change, change.joins, now)
@@ -250,9 +253,13 @@ def _catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now:
     """Track the new voter's catch-up rounds, and add it once a round takes less than an election timeout."""
     refusal: ChangeRefused | None = None
     match_index = voter.raft.match_index.get(new_voter.node, 0)
-    connected = voter.membership.log_of(new_voter.node) == new_voter.log_id and match_index > 0
+    connected = voter.membership.peer_log_id(new_voter.node) == new_voter.log_id and match_index > 0
     if connected and match_index >= change.goal:
-        if change.goal and now - change.since <= voter.timing.election_min_s and _answers(voter, new_voter.node, now):
+        if (
+            change.goal
+            and now - change.since <= voter.timing.election_min_s
+            and _is_responsive(voter, new_voter.node, now)
+        ):
             voters = change.applied_to(voter.membership.configuration.voters)
             refusal = not_yet(voter, voters, now)
             if refusal is None:
@@ -278,7 +285,7 @@ def _append(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...
         voter.membership.invited.discard(change.joins.node)
 
 
-def _complete_list(voter: Voter, now: float) -> None:
+def _record_log_ids(voter: Voter, now: float) -> None:
     """Append a configuration with the log IDs known so far, so that the Raft log records each voter's log ID."""
     changes, configuration = voter.changes, voter.membership.configuration
     if configuration is changes.complete:
@@ -286,9 +293,13 @@ def _complete_list(voter: Voter, now: float) -> None:
     if configuration.index and all(v.log_id for v in configuration.voters):
         changes.complete = configuration
         return
-    if now - changes.led_since < COMPLETE_LIST_S or not _own_term_committed(voter) or not _settled(voter):
+    if (
+        now - changes.led_since < RECORD_LOG_IDS_DELAY_S
+        or not _own_term_committed(voter)
+        or not _is_configuration_applied(voter)
+    ):
         return
-    log_of = voter.membership.log_of
+    log_of = voter.membership.peer_log_id
     voters = tuple(v if v.log_id else VoterInfo(v.node, v.raft, v.url, log_of(v.node)) for v in configuration.voters)
     if voters != configuration.voters or not configuration.index:
         voter.append_voters(voters, "")
@@ -325,10 +336,10 @@ def halt(voter: Voter, reason: str) -> None:
 def states(voter: Voter) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
-    return [_state_of(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))]
+    return [_voter_state(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))]
 
 
-def _state_of(voter: Voter, name: str, now: float) -> VoterState:
+def _voter_state(voter: Voter, name: str, now: float) -> VoterState:
     raft, replication, membership = voter.raft, voter.replication, voter.membership
     if name == voter.node_id:
         return VoterState(name, "voter", voter.journal.last_index, raft.applied, 0)
@@ -337,7 +348,7 @@ def _state_of(voter: Voter, name: str, now: float) -> VoterState:
         state = "catching up"
     elif name in replication.excluded:
         state, detail = "excluded", replication.excluded[name]
-    elif _is_silent(voter, name, now):
+    elif _is_unreachable(voter, name, now):
         state, detail = "silent", membership.refused.get(name, "")
     silent_ms = max(0, int((now - raft.answered_at.get(name, now)) * 1000))
     return VoterState(
@@ -345,5 +356,5 @@ def _state_of(voter: Voter, name: str, now: float) -> VoterState:
     )
 
 
-def _listed(voters: tuple[VoterInfo, ...]) -> str:
+def _format_voters(voters: tuple[VoterInfo, ...]) -> str:
     return ", ".join(sorted(v.node for v in voters))

@@ -16,7 +16,7 @@ LogEntry = tuple[bytes, int, int]
 
 #: Larger frames are rejected before they are read.
 MAX_FRAME_BYTES = 8 * 1024 * 1024
-MAX_GREETING_BYTES = 64 * 1024
+MAX_HANDSHAKE_BYTES = 64 * 1024
 
 
 class Message(Struct, frozen=True, array_like=True):
@@ -181,11 +181,11 @@ Raft = (
     | HandOver
     | Ping
 )
-Greeting = Hello | Proof | Welcome
+HandshakeMessage = Hello | Proof | Welcome
 
 _encoder = msgspec.msgpack.Encoder()
 _raft: msgspec.msgpack.Decoder[Raft] = msgspec.msgpack.Decoder(Raft)
-_greeting: msgspec.msgpack.Decoder[Greeting] = msgspec.msgpack.Decoder(Greeting)
+_greeting: msgspec.msgpack.Decoder[HandshakeMessage] = msgspec.msgpack.Decoder(HandshakeMessage)
 
 
 def encode(message: Message) -> bytes:
@@ -198,6 +198,6 @@ def decode(data: bytes | bytearray) -> Raft:
     return _raft.decode(data)
 
 
-def decode_greeting(data: bytes) -> Greeting:
+def decode_handshake_message(data: bytes) -> HandshakeMessage:
     """Decode a handshake message. Raises msgspec.MsgspecError."""
     return _greeting.decode(data)

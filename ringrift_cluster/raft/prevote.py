@@ -26,45 +26,47 @@ class Election:
 
     round: int = 0
     #: The term for which this round requests pre-votes.
-    asked_for: int = 0
+    proposed_term: int = 0
     #: Whether the round is still collecting pre-votes.
     open: bool = False
     grants: set[str] = field(default_factory=set)
     #: Whether a majority has granted its pre-vote for the next election.
     granted: bool = False
     #: The term in which the leader sent `TimeoutNow`.
-    ordered_in: int | None = None
+    timeout_now_term: int | None = None
     #: When this voter last received a message from the leader.
     heard_at: float = _NEVER
     #: Whether contact with the leader has been lost. pysyncobj still reports the old leader until an election.
     leader_missed: bool = False
 
 
-def leader_of(voter: Voter) -> str | None:
+def current_leader(voter: Voter) -> str | None:
     """Return the leader's node ID, or None if there is no leader or this voter has lost contact with it."""
     return None if voter.election.leader_missed and voter.raft.role != LEADER else voter.raft.leader_id
 
 
-def heard_leader(voter: Voter) -> None:
+def record_leader_contact(voter: Voter) -> None:
     """Record a message from the current leader, and cancel any open pre-vote round."""
     election = voter.election
     election.heard_at = voter.clock()
     election.leader_missed = election.open = election.granted = False
 
 
-def lost_leader(voter: Voter) -> None:
+def on_leader_disconnected(voter: Voter) -> None:
     """Handle a lost connection to the leader by clearing the last contact time and shortening the election timeout."""
     voter.election.heard_at = _NEVER
     voter.election.leader_missed = True
-    voter.raft.deadline = min(voter.raft.deadline, _from_now(voter, voter.timing.hint_min_s, voter.timing.hint_max_s))
+    voter.raft.deadline = min(
+        voter.raft.deadline, _random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
+    )
 
 
-def postpone(voter: Voter) -> None:
+def reset_election_timeout(voter: Voter) -> None:
     """Reset the randomized election timeout."""
-    voter.raft.deadline = _from_now(voter, voter.timing.election_min_s, voter.timing.election_max_s)
+    voter.raft.deadline = _random_deadline(voter, voter.timing.election_min_s, voter.timing.election_max_s)
 
 
-def _from_now(voter: Voter, min_s: float, max_s: float) -> float:
+def _random_deadline(voter: Voter, min_s: float, max_s: float) -> float:
     return voter.clock() + min_s + (max_s - min_s) * environment.rng.random()
 
 
@@ -79,22 +81,22 @@ def may_begin(voter: Voter, now: float) -> bool:
     election.leader_missed = True
     if not may_campaign(voter):
         election.granted = False
-        postpone(voter)
+        reset_election_timeout(voter)
         return False
     # A leader keeps sending heartbeats after `TimeoutNow`. Those heartbeats do not cancel the requested election.
-    granted = election.granted and election.asked_for == raft.term + 1
-    if granted or election.ordered_in == raft.term or membership.quorum == 1:
+    granted = election.granted and election.proposed_term == raft.term + 1
+    if granted or election.timeout_now_term == raft.term or membership.quorum == 1:
         election.granted = election.open = False
-        election.ordered_in = None
+        election.timeout_now_term = None
         voter.counters.elections += 1
         return True
-    postpone(voter)
+    reset_election_timeout(voter)
     election.round += 1
-    election.asked_for = raft.term + 1
+    election.proposed_term = raft.term + 1
     election.granted = False
     election.open = True
     election.grants = {voter.node_id}
-    request = PreVote(election.round, election.asked_for, voter.journal.last_index, voter.journal.last_term)
+    request = PreVote(election.round, election.proposed_term, voter.journal.last_index, voter.journal.last_term)
     for peer in membership.others:
         voter.links.send(peer, request)
     return False
@@ -105,12 +107,12 @@ def may_campaign(voter: Voter) -> bool:
     return voter.membership.admitted and (not voter.membership.others or bool(voter.connected_peers))
 
 
-def on_question(voter: Voter, sender: str, request: PreVote) -> None:
+def on_request(voter: Voter, sender: str, request: PreVote) -> None:
     granted = (
         voter.membership.may_vote
         and request.term > voter.raft.term
         and (request.last_term, request.last_index) >= (voter.journal.last_term, voter.journal.last_index)
-        and not _hears_leader(voter)
+        and not _has_active_leader(voter)
     )
     voter.links.send(sender, PreVoteReply(round=request.round, term=voter.raft.term, granted=granted))
 
@@ -122,7 +124,7 @@ def on_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
     depose that candidate.
     """
     election, membership = voter.election, voter.membership
-    is_current_round = election.open and reply.round == election.round and election.asked_for == voter.raft.term + 1
+    is_current_round = election.open and reply.round == election.round and election.proposed_term == voter.raft.term + 1
     if not is_current_round or not reply.granted:
         return
     election.grants.add(sender)
@@ -133,10 +135,10 @@ def on_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
         voter.raft.deadline = 0.0
 
 
-def _hears_leader(voter: Voter) -> bool:
+def _has_active_leader(voter: Voter) -> bool:
     cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
-        return leader_of(voter) is not None and voter.election.heard_at > cutoff
+        return current_leader(voter) is not None and voter.election.heard_at > cutoff
     peers = voter.membership.others
     response_count = sum(1 for peer, at in voter.raft.answered_at.items() if at > cutoff and peer in peers)
     return response_count + 1 >= voter.membership.quorum

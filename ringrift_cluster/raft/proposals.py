@@ -28,9 +28,9 @@ from statemachine.commands import (
     Once,
     Signed,
     decode_command,
-    effect_of,
     kind_of,
     level_of,
+    unwrap_command,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import ConfigureVoters
@@ -42,13 +42,13 @@ from statemachine.replica import Busy, Halted, NoLeader, OutcomeUnknown, Propose
 Outcome = Proposed | ReplicaError
 #: Bytes reserved in each entry for its header fields and length prefixes.
 _ENTRY_OVERHEAD = 1024
-_PER_COMMAND = 8
+_COMMAND_OVERHEAD = 8
 #: Maximum timeout of a forwarded proposal.
-_PATIENCE_S = 300.0
+_MAX_FORWARDED_TIMEOUT_S = 300.0
 #: A `ForwardProposals` message takes no further proposals once it has reached this size.
 _FORWARD_BYTES = 2 << 20
 #: Upper bound for the random initial sequence number of forwarded proposals: half of the range that a message allows.
-_FIRST_NUMBERS = 2**61
+_INITIAL_SEQUENCE_RANGE = 2**61
 
 
 class Proposal(Struct, eq=False):
@@ -103,7 +103,7 @@ class Proposals:
         self._forwarded: dict[int, tuple[str, Proposal]] = {}
         # Start at a random number, because the leader may still respond to proposals forwarded before this voter
         # restarted.
-        self._last_number = salt % _FIRST_NUMBERS
+        self._last_number = salt % _INITIAL_SEQUENCE_RANGE
         #: Unsent results for the voters that forwarded proposals to this voter.
         self._answers: dict[str, list[ForwardResult]] = {}
         self._clock_term = 0
@@ -118,7 +118,7 @@ class Proposals:
 
     def submit(self, commands: Sequence[bytes], now: float, timeout_s: float, done: Callable[[Outcome], None]) -> None:
         """Queue the commands, or reject them immediately through `done`. An empty sequence is a read barrier."""
-        size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _PER_COMMAND * len(commands)
+        size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _COMMAND_OVERHEAD * len(commands)
         proposal = Proposal(commands, now + timeout_s, done, now, size)
         refusal = self._refusal(proposal)
         if refusal is not None:
@@ -160,7 +160,7 @@ class Proposals:
         """
         if self.held:
             return None
-        while self._queue and self._has_room():
+        while self._queue and self._has_capacity():
             group, commands = self._next_group(now, level)
             if group:
                 return self._entry(term, now, group, commands)
@@ -168,7 +168,7 @@ class Proposals:
             return self._entry(term, now, [], [])
         return None
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         limits = self._limits
         return (
             len(self._in_flight) < limits.in_flight
@@ -190,7 +190,7 @@ class Proposals:
             count = len(commands) + len(proposal.commands)
             if group and (size > MAX_ENTRY_BYTES or count > self._limits.commands_per_entry):
                 break
-            self._leave_queue()
+            self._dequeue()
             if proposal.deadline <= now:
                 proposal.end(NoLeader("the proposal timed out in the queue"))
                 continue
@@ -200,7 +200,7 @@ class Proposals:
             except msgspec.MsgspecError as error:
                 proposal.end(ReplicaError(f"the command cannot be decoded: {error}"))
                 continue
-            problem = _not_allowed(decoded, level)
+            problem = _validate_commands(decoded, level)
             if problem is not None:
                 proposal.end(ReplicaError(problem))
                 continue
@@ -225,7 +225,7 @@ class Proposals:
         if index in self._in_flight:
             # An entry from an earlier term of this leader was removed from its log, but another voter may still have
             # it.
-            for proposal in self._take_out(index).proposals:
+            for proposal in self._pop_in_flight(index).proposals:
                 proposal.end(
                     OutcomeUnknown("the leader changed while the entry was being replicated; retry with the same ID")
                 )
@@ -240,7 +240,7 @@ class Proposals:
 
     # Forwarding to the leader
 
-    def _leave_queue(self) -> Proposal:
+    def _dequeue(self) -> Proposal:
         proposal = self._queue.popleft()
         self._queue_bytes -= proposal.size_bytes
         return proposal
@@ -251,7 +251,7 @@ class Proposals:
             items: list[tuple[int, list[bytes], int]] = []
             size = 0
             while self._queue and size < _FORWARD_BYTES:
-                proposal = self._leave_queue()
+                proposal = self._dequeue()
                 remaining_ms = int((proposal.deadline - now) * 1000)
                 if remaining_ms <= 0:
                     proposal.end(NoLeader("the proposal timed out in the queue"))
@@ -289,7 +289,7 @@ class Proposals:
         """Complete the proposals that are waiting for the entry that was just applied at `index`."""
         if index not in self._in_flight:
             return
-        entry = self._take_out(index)
+        entry = self._pop_in_flight(index)
         if entry.term != term:
             self._requeue(entry)
             return
@@ -302,19 +302,19 @@ class Proposals:
     def replaced(self, applied: int) -> None:
         """Requeue the proposals still in flight at or below `applied`, because other entries have replaced theirs."""
         for index in [i for i in self._in_flight if i <= applied]:
-            self._requeue(self._take_out(index))
+            self._requeue(self._pop_in_flight(index))
 
     def skipped(self, applied: int) -> None:
         """Fail the proposals in flight at or below `applied`, because an installed snapshot may or may not include
         them.
         """
         for index in [i for i in self._in_flight if i <= applied]:
-            for proposal in self._take_out(index).proposals:
+            for proposal in self._pop_in_flight(index).proposals:
                 proposal.end(
                     OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
                 )
 
-    def _take_out(self, index: int) -> NewEntry:
+    def _pop_in_flight(self, index: int) -> NewEntry:
         entry = self._in_flight.pop(index)
         self._in_flight_bytes -= len(entry.data)
         self._in_flight_commands -= len(entry.decoded.commands)
@@ -351,15 +351,20 @@ class Proposals:
 
     # Proposals forwarded by other voters
 
-    def take_forward(self, peer: str, forward: ForwardProposals, now: float, *, leading: bool) -> None:
+    def on_forwarded_proposals(self, peer: str, forward: ForwardProposals, now: float, *, leading: bool) -> None:
         """Queue another voter's proposals if this voter is the leader, or reject them with `not_leader`."""
         for number, commands, remaining_ms in forward.items:
             if leading:
-                self.submit(commands, now, min(remaining_ms / 1000, _PATIENCE_S), self._answerer(peer, number))
+                self.submit(
+                    commands,
+                    now,
+                    min(remaining_ms / 1000, _MAX_FORWARDED_TIMEOUT_S),
+                    self._result_callback(peer, number),
+                )
             else:
                 self._answer(peer, ForwardResult(number, 0, 0, [], "not_leader"))
 
-    def _answerer(self, peer: str, number: int) -> Callable[[Outcome], None]:
+    def _result_callback(self, peer: str, number: int) -> Callable[[Outcome], None]:
         def answer(outcome: Outcome) -> None:
             if isinstance(outcome, Proposed):
                 result = ForwardResult(number, outcome.index, outcome.term, list(outcome.results))
@@ -374,17 +379,17 @@ class Proposals:
         self._answers.setdefault(peer, []).append(result)
 
     @property
-    def owes_answers(self) -> bool:
-        """Whether there are results for `send_answers` to send."""
+    def has_unsent_results(self) -> bool:
+        """Whether there are results for `send_results` to send."""
         return bool(self._answers)
 
-    def send_answers(self) -> None:
+    def send_results(self) -> None:
         """Send the results of forwarded proposals to the voters that forwarded them."""
         answers, self._answers = self._answers, {}
         for peer, results in answers.items():
             self._send(peer, Forwarded(results))
 
-    def take_forwarded(self, peer: str, forwarded: Forwarded) -> None:
+    def on_forward_results(self, peer: str, forwarded: Forwarded) -> None:
         for result in forwarded.items:
             leader, proposal = self._forwarded.get(result.number, ("", None))
             if proposal is None or leader != peer:
@@ -416,14 +421,14 @@ _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
 #: Command types that always need checking: wrappers around other commands, `ConfigureVoters` (which only the Raft layer
 #: may append) and `JoinPeer` (which registers a node).
-_LOOKED_AT = frozenset({Once, Signed, ConfigureVoters, JoinPeer})
+_ALWAYS_CHECKED_TYPES = frozenset({Once, Signed, ConfigureVoters, JoinPeer})
 
 
-def _not_allowed(commands: Sequence[Command], level: int) -> str | None:
+def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
     """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
         command_type = type(command)
-        if command_type not in _LOOKED_AT and command_type not in FEATURE_LEVELS:
+        if command_type not in _ALWAYS_CHECKED_TYPES and command_type not in FEATURE_LEVELS:
             continue
         required_level = level_of(command)
         if required_level > level:
@@ -433,7 +438,7 @@ def _not_allowed(commands: Sequence[Command], level: int) -> str | None:
                 f"the command {name} requires feature level {required_level}, but the cluster is at level {level}; "
                 "raise the feature level first"
             )
-        effect = effect_of(command)
+        effect = unwrap_command(command)
         if isinstance(effect, JoinPeer) and effect.facts.release and effect.facts.feature_level < level:
             # The node could not read the Raft log, so it would never start the jobs assigned to it.
             release_limit = f"release {effect.facts.release} supports only level {effect.facts.feature_level}"

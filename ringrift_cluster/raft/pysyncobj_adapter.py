@@ -31,7 +31,7 @@ APPEND_BYTES = MEBIBYTE
 APPLY_S = 0.02
 ENTRIES_PER_TICK = 256
 #: Other voters receive a new commit index with the next entries, or at the first tick after this delay.
-TELL_COMMIT_S = 0.005
+COMMIT_BROADCAST_DELAY_S = 0.005
 _NEVER = float("inf")
 
 
@@ -100,7 +100,7 @@ REPLACED: dict[str, Any] = {
 }
 
 
-def _own_copy() -> ModuleType:
+def _load_private_copy() -> ModuleType:
     """Load a private copy of `pysyncobj.syncobj` with the overrides in `REPLACED`.
 
     Other users of pysyncobj in this process are not affected.
@@ -117,7 +117,7 @@ def _own_copy() -> ModuleType:
     return copy
 
 
-private_syncobj: Any = _own_copy()
+private_syncobj: Any = _load_private_copy()
 
 
 def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
@@ -151,7 +151,7 @@ class LibraryNode(str, Node):  # type: ignore[misc]
 
 
 #: Returns the cached `LibraryNode` for a node ID.
-peer_of = lru_cache(maxsize=1024)(LibraryNode)
+library_node = lru_cache(maxsize=1024)(LibraryNode)
 
 # The private `SyncObj` attributes that this module reads or sets.
 TERM = "_SyncObj__raftCurrentTerm"
@@ -255,7 +255,10 @@ class SyncObjState:
 
         The replication progress of the remaining peers is preserved.
         """
-        voter_nodes, observer_nodes = {peer_of(name) for name in voters}, {peer_of(name) for name in observers}
+        voter_nodes, observer_nodes = (
+            {library_node(name) for name in voters},
+            {library_node(name) for name in observers},
+        )
         all_nodes = voter_nodes | observer_nodes
         for progress_table in (self.next_index, self.match_index, self.answered_at):
             for node in [n for n in progress_table if n not in all_nodes]:
@@ -316,9 +319,9 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         self._urgent = urgent
         self._journal = journal
         self._transport = OutboundMessages(send)
-        nodes = [peer_of(name) for name in peers]
+        nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
-        super().__init__(peer_of(node_id), nodes, conf=conf, nodeClass=LibraryNode, transport=self._transport)
+        super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=LibraryNode, transport=self._transport)
         self.state = SyncObjState(self)
         self.state.set_serializer(_NoSerializer())
 
@@ -349,17 +352,17 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
             if environment.clock() > deadline:
                 break
         if first <= last:
-            state.send_by(deadline - APPLY_S + TELL_COMMIT_S)
+            state.send_by(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
         return first <= last and self._urgent()
 
     def receive(self, peer: str, message: dict[str, Any]) -> None:
-        self._transport._onMessageReceived(peer_of(peer), message)
+        self._transport._onMessageReceived(library_node(peer), message)
 
     def peer_connected(self, peer: str) -> None:
-        self._transport._onNodeConnected(peer_of(peer))
+        self._transport._onNodeConnected(library_node(peer))
 
     def peer_disconnected(self, peer: str) -> None:
-        self._transport._onNodeDisconnected(peer_of(peer))
+        self._transport._onNodeDisconnected(library_node(peer))
 
     def append(self, data: bytes, *, configuration: bool = False) -> None:
         """Append an entry and replicate it. Only the leader may call this."""

@@ -34,7 +34,7 @@ from ringrift_cluster.raft.messages import (
     Vote,
 )
 from ringrift_cluster.raft.pysyncobj_adapter import CANDIDATE, LEADER
-from ringrift_cluster.raft.voter_list import of_entry
+from ringrift_cluster.raft.voter_list import decode_configuration
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -53,17 +53,17 @@ class Replication:
     #: The term of this voter's election, and the voters that voted for it in that term.
     votes: tuple[int, frozenset[str]] = (0, frozenset())
     #: The leader's latest backoff for each voter, as (next index, match index, time).
-    backed_off: dict[str, tuple[int, int, float]] = field(default_factory=dict)
+    last_backoff: dict[str, tuple[int, int, float]] = field(default_factory=dict)
     #: The last applied index that each voter reported.
     applied_by: dict[str, int] = field(default_factory=dict)
     #: The term in which each voter last responded to this leader.
-    heard_in: dict[str, int] = field(default_factory=dict)
+    last_response_term: dict[str, int] = field(default_factory=dict)
     #: Voters that lost entries that they had acknowledged, each with an explanation.
     excluded: dict[str, str] = field(default_factory=dict)
 
     def forget(self, peer: str) -> None:
         """Discard the state of a peer that is no longer a voter. If the peer rejoins, it will have a new log."""
-        for peer_table in (self.excluded, self.applied_by, self.heard_in, self.backed_off):
+        for peer_table in (self.excluded, self.applied_by, self.last_response_term, self.last_backoff):
             peer_table.pop(peer, None)
 
 
@@ -141,14 +141,14 @@ def connected(voter: Voter, peer: str) -> None:
         # responded to this leader yet, its first rejection will show where to resume.
         raft.next_index[peer] = (raft.match_index[peer] or voter.journal.last_index) + 1
         raft.send_soon()
-    voter.replication.backed_off.pop(peer, None)
+    voter.replication.last_backoff.pop(peer, None)
     voter.sync_obj.peer_connected(peer)
 
 
 def disconnected(voter: Voter, peer: str) -> None:
     voter.sync_obj.peer_disconnected(peer)
     if voter.raft.leader_id == peer:
-        prevote.lost_leader(voter)
+        prevote.on_leader_disconnected(voter)
 
 
 def receive(voter: Voter, peer: str, message: Message) -> None:
@@ -178,7 +178,7 @@ def receive(voter: Voter, peer: str, message: Message) -> None:
         case Vote():
             _on_vote(voter, peer, message)
         case PreVote():
-            prevote.on_question(voter, peer, message)
+            prevote.on_request(voter, peer, message)
         case PreVoteReply():
             if message.term > raft.term:
                 observe(voter, message.term)
@@ -186,7 +186,7 @@ def receive(voter: Voter, peer: str, message: Message) -> None:
                 prevote.on_reply(voter, peer, message)
         case TimeoutNow():
             if message.term >= raft.term and raft.leader_id == peer:
-                voter.election.ordered_in = raft.term
+                voter.election.timeout_now_term = raft.term
             deliver(voter, peer, {"type": "timeout_now", "term": message.term})
         case OfferSnapshot():
             on_offer(voter, peer, message)
@@ -204,7 +204,7 @@ def deliver(voter: Voter, peer: str, message: dict[str, Any]) -> None:
         raft.end_transfer()
     if role == LEADER and raft.role != LEADER:
         # The election deadline was set before this voter became leader and has long expired.
-        prevote.postpone(voter)
+        prevote.reset_election_timeout(voter)
 
 
 def observe(voter: Voter, term: int) -> None:
@@ -247,12 +247,12 @@ def from_leader(voter: Voter, peer: str, term: int) -> bool:
         return False
     if term == voter.raft.term and voter.raft.role == LEADER:
         raise Diverged(f"both {peer} and this voter are leaders in term {term}; the cluster is inconsistent")
-    prevote.heard_leader(voter)
+    prevote.record_leader_contact(voter)
     return True
 
 
 def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
-    if not _well_formed(append):
+    if not _is_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
     if not from_leader(voter, peer, append.term):
@@ -301,20 +301,20 @@ def has(voter: Voter, index: int, term: int) -> bool:
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
 
-def _well_formed(append: AppendEntries) -> bool:
+def _is_well_formed(append: AppendEntries) -> bool:
     index, term = append.prev_index, append.prev_term
     for data, entry_index, entry_term in append.entries:
         if entry_index != index + 1 or entry_term < term or not data or data[0] not in (REGULAR, NO_OP, CONFIGURATION):
             return False
-        if data[0] == CONFIGURATION and not _readable(entry_index, data):
+        if data[0] == CONFIGURATION and not _is_valid_configuration(entry_index, data):
             return False
         index, term = entry_index, entry_term
     return term <= append.term
 
 
-def _readable(index: int, data: bytes) -> bool:
+def _is_valid_configuration(index: int, data: bytes) -> bool:
     try:
-        of_entry(index, data[1:])
+        decode_configuration(index, data[1:])
     except ValueError:
         return False
     return True
@@ -346,7 +346,7 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         refusals["not_a_voter"] += 1
         return
     replication.applied_by[peer] = answer.applied
-    replication.heard_in[peer] = raft.term
+    replication.last_response_term[peer] = raft.term
     match_index = raft.match_index[peer]
     if answer.last_index < match_index:
         replication.excluded[peer] = (
@@ -367,7 +367,7 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         return
     retry_index = max(answer.next_index, match_index + 1, 2)
     now = voter.clock()
-    last_backoff = replication.backed_off.get(peer)
+    last_backoff = replication.last_backoff.get(peer)
     if (
         last_backoff is not None
         and last_backoff[:2] == (retry_index, match_index)
@@ -376,7 +376,7 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         # Several in-flight appends were rejected for the same gap, and the leader has already backed off for it.
         raft.answered_at[peer] = now
         return
-    replication.backed_off[peer] = (retry_index, match_index, now)
+    replication.last_backoff[peer] = (retry_index, match_index, now)
     deliver(voter, peer, _next_index(retry_index, success=False))
     raft.send_soon()
 

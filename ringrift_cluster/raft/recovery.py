@@ -17,7 +17,7 @@ import msgspec
 
 from executors.storage.durable_files import sync_directory
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import REPAIR, JournalDamaged, RaftError
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, RaftError
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.log_store import SqliteStore
 from ringrift_cluster.raft.snapshots import SnapshotDir, load
@@ -67,19 +67,21 @@ def survivor(data_dir: Path, node: str) -> Survivor:
     if report.node_id not in ("", node):
         raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; pass that name to --keep")
     # Omit the usual repair instructions, because they rely on the other voters.
-    recovered = Survivor(report, _newest_snapshot(paths), [_without_way_out(damage) for damage in report.damages])
+    recovered = Survivor(
+        report, _newest_snapshot(paths), [_strip_repair_instructions(damage) for damage in report.damages]
+    )
     try:
         _replay(paths, recovered)
     except JournalDamaged as damage:
-        if (problem := _without_way_out(str(damage))) not in recovered.lost:
+        if (problem := _strip_repair_instructions(str(damage))) not in recovered.lost:
             recovered.lost.append(problem)
     if recovered.machine.index == 0:
         raise RecoveryRefused(f"{data_dir} has no readable snapshot or log entry, so there is nothing to recover")
     return recovered
 
 
-def _without_way_out(damage: str) -> str:
-    return damage.removesuffix(REPAIR).rstrip(";: ")
+def _strip_repair_instructions(damage: str) -> str:
+    return damage.removesuffix(REPAIR_INSTRUCTIONS).rstrip(";: ")
 
 
 def _newest_snapshot(paths: DataDir) -> StateMachine:
@@ -125,9 +127,9 @@ def recover(data_dir: Path, voter: VoterInfo, recovered: Survivor) -> NewCluster
     report = recovered.report
     with paths.exclusive():
         term = max(report.term, recovered.machine.term)
-        new_cluster = _begin(paths, voter, recovered.machine, term, report.cluster_id, "quorum was lost")
+        new_cluster = _stage_new_cluster(paths, voter, recovered.machine, term, report.cluster_id, "quorum was lost")
         old_files_dir = data_dir / f"raft.before-{new_cluster.cluster_id[:8]}"
-        _put_in_place(paths, old_files_dir)
+        _install_new_files(paths, old_files_dir)
     return replace(new_cluster, kept=str(old_files_dir))
 
 
@@ -152,10 +154,10 @@ def restore(
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     with paths.exclusive():
         add_files()
-        new_cluster = _begin(
+        new_cluster = _stage_new_cluster(
             paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}"
         )
-        _put_in_place(paths)
+        _install_new_files(paths)
     return new_cluster
 
 
@@ -163,13 +165,13 @@ def _staging(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.new")
 
 
-def _complete(paths: DataDir) -> DataDir:
+def _completed_staging(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.complete")
 
 
-def _put_in_place(paths: DataDir, kept: Path | None = None) -> None:
+def _install_new_files(paths: DataDir, kept: Path | None = None) -> None:
     """Replace the voter's files with the new ones. Move the old files to `kept`, or delete them if it is None."""
-    new_paths = _complete(paths)
+    new_paths = _completed_staging(paths)
     shutil.rmtree(new_paths.root, ignore_errors=True)
     _staging(paths).root.rename(new_paths.root)
     sync_directory(paths.root)
@@ -186,14 +188,14 @@ def finish(data_dir: Path) -> None:
     Without this step, the voter would start with an empty log.
     """
     paths = DataDir(data_dir)
-    new_paths = _complete(paths)
+    new_paths = _completed_staging(paths)
     if new_paths.raft.exists() and not paths.raft.exists():
         new_paths.raft.rename(paths.raft)
         new_paths.root.rmdir()
         sync_directory(paths.root)
 
 
-def _begin(
+def _stage_new_cluster(
     paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> NewCluster:
     """Write the new voter's files to a temporary directory, which is removed on failure."""
@@ -234,7 +236,7 @@ def _write_files(
     return NewCluster(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 
 
-def facts_of(data_dir: Path) -> dict[str, str]:
+def read_metadata(data_dir: Path) -> dict[str, str]:
     """Return the metadata (term, vote, IDs and so on) in a stopped voter's journal. Raises JournalDamaged."""
     store = _store(DataDir(data_dir))
     try:

@@ -14,11 +14,13 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 #: Number of bytes written between two syncs.
-PORTION_BYTES = 8 << 20
+SYNC_INTERVAL_BYTES = 8 << 20
 
 
 class _SyncedWriter(io.BufferedWriter):
-    """A writer that syncs every `PORTION_BYTES`, because one large sync would delay the Raft log on the same disk."""
+    """A writer that syncs every `SYNC_INTERVAL_BYTES`, because one large sync would delay the Raft log on the same
+    disk.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(io.FileIO(path, "wb"))
@@ -27,7 +29,7 @@ class _SyncedWriter(io.BufferedWriter):
     def write(self, data: ReadableBuffer) -> int:
         written = super().write(data)
         self._unsynced += written
-        if self._unsynced >= PORTION_BYTES:
+        if self._unsynced >= SYNC_INTERVAL_BYTES:
             self.sync()
         return written
 

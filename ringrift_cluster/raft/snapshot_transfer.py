@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sha256_of, sync_descriptor
 from ringrift_cluster.raft import pysyncobj_guard, snapshots
 from ringrift_cluster.raft.errors import DiskFailed, Diverged, JournalDamaged
 from ringrift_cluster.raft.messages import FetchPart, Message, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load
-from ringrift_cluster.raft.voter_list import of_state
+from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header
 
@@ -68,7 +68,7 @@ class Fetch:
         try:
             path.write_bytes(b"")
         except OSError as error:
-            _give_up(path, error)
+            _raise_disk_failed(path, error)
         self._ask(self._transfer, now)
 
     def _ask(self, transfer: _Transfer, now: float) -> None:
@@ -93,7 +93,7 @@ class Fetch:
                 out.write(part.data)
                 transfer.offset += len(part.data)
         except OSError as error:
-            _give_up(transfer.path, error)
+            _raise_disk_failed(transfer.path, error)
         if transfer.offset < offer.size_bytes:
             self._ask(transfer, now)
             return None
@@ -107,7 +107,7 @@ class Fetch:
             self._transfer = None
 
 
-def verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
+def load_verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
     """Verify, load and sync a downloaded snapshot. Return None if it is corrupt or does not match the offer.
 
     This takes seconds for a large file and may run in any thread. Raises DiskFailed.
@@ -121,16 +121,16 @@ def verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
     except JournalDamaged:
         return None
     except OSError as error:
-        _give_up(file.path, error)
+        _raise_disk_failed(file.path, error)
     return snapshot
 
 
-def _give_up(path: Path, error: OSError) -> NoReturn:
-    disk_error = trouble_with(path, error)
+def _raise_disk_failed(path: Path, error: OSError) -> NoReturn:
+    disk_error = diagnose_error(path, error)
     raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error
 
 
-def give(voter: Voter, peer: str, request: FetchPart) -> None:
+def send_chunk(voter: Voter, peer: str, request: FetchPart) -> None:
     """Send the requested chunk of a snapshot to a voter."""
     index, term, now = request.index, request.snapshot_term, voter.clock()
     data = voter.snapshots.part(index, term, request.offset, voter.config.limits.part_bytes, now)
@@ -149,7 +149,7 @@ def take(voter: Voter, peer: str, part: SnapshotPart) -> None:
     loaded: list[tuple[Header, StateMachine]] = []
 
     def run() -> None:
-        snapshot = verified(file)
+        snapshot = load_verified(file)
         if snapshot is not None:
             loaded.append(snapshot)
 
@@ -177,7 +177,7 @@ def install(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachin
     voter.snapshots.adopt(file)
     voter.fetch.drop()
     voter.journal.reset(file.index, file.term)
-    voter.journal.configurations.restart(of_state(machine.state))
+    voter.journal.configurations.restart(configuration_from_state(machine.state))
     if head.cluster_id:
         membership.learn_cluster_id(head.cluster_id)
     voter.replace_state(machine)

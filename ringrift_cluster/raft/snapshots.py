@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.storage.disk_errors import trouble_behind, trouble_with
+from executors.storage.disk_errors import diagnose_error, find_disk_cause
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.raft.errors import REPAIR, DiskFailed, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
-from ringrift_cluster.raft.voter_list import of_state
+from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.replica import Stale
 from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, freeze, header
@@ -31,13 +31,13 @@ log = logging.getLogger(__name__)
 
 _NAME = re.compile(r"^(\d{1,20})-(\d{1,20})\.snap$")
 #: Number of snapshots retained on disk, so that a transfer survives the next compaction.
-KEPT = 2
+RETAINED_SNAPSHOTS = 2
 #: A snapshot is retained for this long after it was last read.
 FETCH_GRACE_S = 60.0
 #: Interval between scans for superseded snapshots.
-PRUNE_S = 10.0
+PRUNE_INTERVAL_S = 10.0
 #: Delay before the next attempt after a snapshot failed for lack of disk space.
-PUT_OFF_S = 30.0
+DISK_FULL_RETRY_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class SnapshotDir:
         if (header.index, header.term) != (index, term):
             raise JournalDamaged(
                 f"the header of the snapshot {path} has position {header.index}-{header.term}, "
-                f"which does not match the file name; {REPAIR}"
+                f"which does not match the file name; {REPAIR_INSTRUCTIONS}"
             )
         self._latest = SnapshotFile(path, index, term, path.stat().st_size, sha256_of(path))
         return header, machine
@@ -97,7 +97,7 @@ class SnapshotDir:
         except OSError as error:
             with contextlib.suppress(OSError):
                 path.unlink(missing_ok=True)
-            disk_error = trouble_with(path, error)
+            disk_error = diagnose_error(path, error)
             raise DiskFailed(f"writing the snapshot {path} failed: {disk_error}") from disk_error
         return SnapshotFile(path, header.index, header.term, path.stat().st_size, sha256_of(path))
 
@@ -107,7 +107,7 @@ class SnapshotDir:
         try:
             rename_snapshot(file.path, final)
         except OSError as error:
-            disk_error = trouble_with(final, error)
+            disk_error = diagnose_error(final, error)
             raise DiskFailed(f"renaming the snapshot to {final} failed: {disk_error}") from disk_error
         adopted = SnapshotFile(final, file.index, file.term, file.size_bytes, file.sha256)
         if self._latest is None or adopted.index > self._latest.index:
@@ -117,7 +117,7 @@ class SnapshotDir:
     def superseded(self, now: float) -> list[Path]:
         """Return the old snapshots that are not in use. Another thread deletes them, which is slow for large files."""
         paths = []
-        for index, term in self.positions()[:-KEPT]:
+        for index, term in self.positions()[:-RETAINED_SNAPSHOTS]:
             if now - self._fetched_at.get((index, term), -FETCH_GRACE_S) >= FETCH_GRACE_S:
                 self._fetched_at.pop((index, term), None)
                 paths.append(self.path(index, term))
@@ -132,7 +132,7 @@ class SnapshotDir:
         except FileNotFoundError:
             return b""
         except OSError as error:
-            log.warning("event=snapshot_not_sent reason=%s", trouble_with(self.directory, error))
+            log.warning("event=snapshot_not_sent reason=%s", diagnose_error(self.directory, error))
             return b""
         self._fetched_at[(index, term)] = now
         return data
@@ -147,7 +147,7 @@ def load(path: Path) -> tuple[Header, StateMachine]:
     try:
         return load_snapshot(path)
     except SnapshotDamaged as error:
-        raise JournalDamaged(f"the snapshot {path} is corrupt: {error}; {REPAIR}") from error
+        raise JournalDamaged(f"the snapshot {path} is corrupt: {error}; {REPAIR_INSTRUCTIONS}") from error
 
 
 @dataclass(slots=True)
@@ -171,7 +171,7 @@ class Compaction:
     #: The error from the last failed snapshot. It is cleared when a snapshot succeeds.
     trouble: str = ""
     #: No snapshot is started before this time.
-    put_off_until: float = 0.0
+    deferred_until: float = 0.0
     pruned_at: float = 0.0
     #: The (index, term) of the snapshot that each voter most recently started to download.
     fetched: dict[str, tuple[int, int]] = field(default_factory=dict)
@@ -184,7 +184,7 @@ class Compaction:
         self.applied_bytes = 0
 
 
-def want(voter: Voter, max_behind: int, done: Callable[[SnapshotFile | Stale], None]) -> None:
+def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile | Stale], None]) -> None:
     """Call `done` with a snapshot that is at most `max_behind` entries old, creating one if necessary.
 
     The entries after the snapshot are still buffered, so a reader can continue from it. If the disk has no space for a
@@ -196,7 +196,7 @@ def want(voter: Voter, max_behind: int, done: Callable[[SnapshotFile | Stale], N
     if latest is not None and machine.index - latest.index <= max_behind:
         voter.snapshots.hold(latest, voter.clock())
         done(latest)
-    elif voter.clock() < voter.compaction.put_off_until:
+    elif voter.clock() < voter.compaction.deferred_until:
         done(Stale(voter.compaction.trouble))
     else:
         voter.compaction.asked.append((machine.index - max_behind, done))
@@ -218,22 +218,22 @@ def compact(voter: Voter, now: float) -> None:
     if (
         ((is_due and new_entry_count > 0) or is_requested)
         and not compaction.running
-        and now >= compaction.put_off_until
+        and now >= compaction.deferred_until
     ):
-        _begin(voter)
-    if now - compaction.pruned_at > PRUNE_S:
+        _start_snapshot(voter)
+    if now - compaction.pruned_at > PRUNE_INTERVAL_S:
         compaction.pruned_at = now
         _prune(voter, now)
 
 
-def _begin(voter: Voter) -> None:
+def _start_snapshot(voter: Voter) -> None:
     """Freeze the state, write it in a background thread, and then compact the log."""
     compaction, machine, snapshots = voter.compaction, voter.machine, voter.snapshots
     compaction.running = True
     previous_counters = (compaction.base, compaction.applied_bytes)
     compaction.rebase(machine.index)
     frozen = freeze(machine)
-    voters = tuple(sorted(of_state(machine.state).names)) or voter.membership.voters
+    voters = tuple(sorted(configuration_from_state(machine.state).names)) or voter.membership.voters
     head = header(frozen, voter.membership.cluster_id, voters)
     written: list[SnapshotFile] = []
 
@@ -241,8 +241,8 @@ def _begin(voter: Voter) -> None:
         try:
             written.append(snapshots.write(frozen, head))
         except DiskFailed as error:
-            disk_error = trouble_behind(error, snapshots.directory)
-            if disk_error is None or not disk_error.passes:
+            disk_error = find_disk_cause(error, snapshots.directory)
+            if disk_error is None or not disk_error.is_transient:
                 raise
             compaction.trouble = str(error)
 
@@ -254,7 +254,7 @@ def _begin(voter: Voter) -> None:
             log.error("event=snapshot_put_off voter=%s detail=%s", voter.node_id, compaction.trouble)
             compaction.base = previous_counters[0]
             compaction.applied_bytes += previous_counters[1]
-            compaction.put_off_until = voter.clock() + PUT_OFF_S
+            compaction.deferred_until = voter.clock() + DISK_FULL_RETRY_S
             failed_requests, compaction.asked = compaction.asked, []
             for _, done in failed_requests:
                 done(Stale(compaction.trouble))
@@ -288,7 +288,7 @@ def _prune(voter: Voter, now: float) -> None:
     try:
         _remove(voter, voter.snapshots.superseded(now))
     except OSError as error:
-        log.warning("event=snapshots_not_listed reason=%s", trouble_with(voter.snapshots.directory, error))
+        log.warning("event=snapshots_not_listed reason=%s", diagnose_error(voter.snapshots.directory, error))
 
 
 def _remove(voter: Voter, files: list[Path]) -> None:
@@ -299,7 +299,7 @@ def _remove(voter: Voter, files: list[Path]) -> None:
             try:
                 file.unlink(missing_ok=True)
             except OSError as error:
-                log.warning("event=snapshot_not_removed reason=%s", trouble_with(file, error))
+                log.warning("event=snapshot_not_removed reason=%s", diagnose_error(file, error))
 
     if files:
         voter.background.append(BackgroundTask(run))
@@ -340,7 +340,7 @@ def check_source(voter: Voter, peer: str, index: int, term: int) -> None:
         try:
             digests.append(sha256_of(latest.path) if latest.path.exists() else "")
         except OSError as error:
-            log.warning("event=snapshot_not_checked reason=%s", trouble_with(latest.path, error))
+            log.warning("event=snapshot_not_checked reason=%s", diagnose_error(latest.path, error))
 
     def finish() -> None:
         if digests and digests[0] != latest.sha256:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ringrift_cluster.raft import prevote
 from ringrift_cluster.raft.pysyncobj_adapter import CANDIDATE, LEADER
-from statemachine.replica import NEVER_MS, ReplicaStatus, why_no_leader
+from statemachine.replica import NEVER_MS, ReplicaStatus, explain_no_leader
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 #: Maximum interval between updates of the published status.
-PUBLISH_S = 0.05
+PUBLISH_INTERVAL_S = 0.05
 #: If the published status is at least this old, its age is added to the reported leader contact age.
-LATE_MS = 250
+STALE_STATUS_MS = 250
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ class Published:
 
 def is_ready(voter: Voter) -> bool:
     """Return whether a leader is known and this voter has applied an entry of the current term."""
-    return prevote.leader_of(voter) is not None and voter.journal.term_at(voter.raft.applied) == voter.raft.term
+    return prevote.current_leader(voter) is not None and voter.journal.term_at(voter.raft.applied) == voter.raft.term
 
 
 def contact_age_s(voter: Voter, now: float) -> float:
@@ -110,7 +110,7 @@ def publish(voter: Voter, now: float) -> None:
     """Publish the status if it has changed. Contact ages and voter reachability may be up to 50 ms old."""
     old, raft = voter.published.status, voter.raft
     changed = (old.applied, old.commit, old.term) != (raft.applied, raft.commit, raft.term)
-    if changed or old.leader_id != prevote.leader_of(voter) or now - voter.published.at >= PUBLISH_S:
+    if changed or old.leader_id != prevote.current_leader(voter) or now - voter.published.at >= PUBLISH_INTERVAL_S:
         voter.published = of(voter)
 
 
@@ -127,7 +127,7 @@ def of(voter: Voter) -> Published:
         node_id=voter.node_id,
         cluster_id=membership.cluster_id,
         role=role,
-        leader_id=prevote.leader_of(voter) if halted is None else None,
+        leader_id=prevote.current_leader(voter) if halted is None else None,
         term=raft.term,
         commit=raft.commit,
         applied=raft.applied,
@@ -143,24 +143,24 @@ def of(voter: Voter) -> Published:
     return Published(status, now)
 
 
-def aged(voter: Voter) -> ReplicaStatus:
+def status_with_current_age(voter: Voter) -> ReplicaStatus:
     """Return the status for other threads.
 
     The leader contact age keeps increasing while the consensus thread is blocked, for example on the disk.
     """
     published = voter.published
     late_ms = int((voter.clock() - published.at) * 1000)
-    if late_ms < LATE_MS or published.status.halted is not None:
+    if late_ms < STALE_STATUS_MS or published.status.halted is not None:
         return published.status
     return replace(published.status, contact_age_ms=min(published.status.contact_age_ms + late_ms, NEVER_MS))
 
 
 #: An election takes 1 to 2 seconds, so a missing leader or voter is logged only after this longer delay.
-PATIENCE_S = 5.0
+OUTAGE_LOG_DELAY_S = 5.0
 
 
 class QuorumLog:
-    """Logs one message when the leader or a voter has been unreachable for `PATIENCE_S`, and one on recovery."""
+    """Logs one message when the leader or a voter has been unreachable for `OUTAGE_LOG_DELAY_S`, and one on recovery."""
 
     def __init__(self, now: float) -> None:
         #: When a leader was last known, or when the voter started.
@@ -189,9 +189,9 @@ class QuorumLog:
             self._silent.clear()
 
     def _watch_leader(self, status: ReplicaStatus, now: float) -> None:
-        if not self._leader_missed and now - self._led_at > PATIENCE_S:
+        if not self._leader_missed and now - self._led_at > OUTAGE_LOG_DELAY_S:
             self._leader_missed = True
-            reason = why_no_leader(status.voters, {status.node_id, *status.voters_heard})
+            reason = explain_no_leader(status.voters, {status.node_id, *status.voters_heard})
             log.error("event=no_leader voter=%s term=%d detail=%s", status.node_id, status.term, reason)
 
     def _watch_voters(self, status: ReplicaStatus, now: float) -> None:
@@ -199,7 +199,7 @@ class QuorumLog:
         unreachable = set(status.voters).difference(status.voters_heard)
         for voter in sorted(unreachable):
             since, logged = self._silent.setdefault(voter, (now, False))
-            if not logged and now - since > PATIENCE_S:
+            if not logged and now - since > OUTAGE_LOG_DELAY_S:
                 self._silent[voter] = (since, True)
                 log.warning(
                     "event=voter_silent voter=%s heard=%d of=%d", voter, len(status.voters_heard), len(status.voters)

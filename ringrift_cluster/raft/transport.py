@@ -28,10 +28,10 @@ from ringrift_cluster.raft.errors import PortTaken
 from ringrift_cluster.raft.handshake import (
     MAC_BYTES,
     FrameMac,
-    Greeter,
-    Greetings,
     Handshake,
+    HandshakeCallbacks,
     HandshakeFailed,
+    HandshakeReader,
     Security,
 )
 from ringrift_cluster.raft.messages import MAX_FRAME_BYTES, AppendEntries, Message, Ping, Raft, decode, encode
@@ -40,14 +40,14 @@ from statemachine.errors import UNDECODABLE
 
 log = logging.getLogger(__name__)
 
-HANDSHAKE_S = 5.0
+HANDSHAKE_TIMEOUT_S = 5.0
 #: A connection is closed if it receives nothing for this long. Pings are sent every second.
-SILENCE_S = 5.0
+IDLE_TIMEOUT_S = 5.0
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 0.5
 #: The errors raised when connecting with TLS to a voter that does not use TLS yet.
-NO_TLS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
+NO_TLS_ERRORS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
 #: How long the voter whose node ID sorts second waits for the other voter to connect first.
-LET_DIAL_S = 1.0
+SECOND_DIALER_DELAY_S = 1.0
 BACKLOG = 1024
 
 
@@ -131,7 +131,7 @@ class Link:
         return 4 + len(data) + len(mac)
 
 
-class TransportOwner(Greeter, Protocol):
+class TransportOwner(HandshakeCallbacks, Protocol):
     """The voter callbacks that the transport invokes on its event loop."""
 
     def connected(self, peer: str) -> None: ...
@@ -305,7 +305,7 @@ class Transport:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
             transport, protocol = await connect(
-                client_socket, LinkProtocol, tls, HANDSHAKE_S, clear_too=self._security.clear_too
+                client_socket, LinkProtocol, tls, HANDSHAKE_TIMEOUT_S, clear_too=self._security.clear_too
             )
         except (OSError, TimeoutError) as error:
             self._counters.refusals["tls"] += 1
@@ -319,7 +319,7 @@ class Transport:
         while not self._stopping and peer in self._addresses:
             if peer < self._node_id and peer not in self._links:
                 # The peer should open the connection, unless it does not know this voter yet.
-                await asyncio.sleep(LET_DIAL_S)
+                await asyncio.sleep(SECOND_DIALER_DELAY_S)
             if peer in self._links:
                 await asyncio.sleep(RETRY_MAX_S)
                 continue
@@ -344,10 +344,10 @@ class Transport:
         """Connect to a voter. During a migration to TLS, fall back to plain TCP if the voter does not support TLS."""
         protocol = LinkProtocol()
         try:
-            async with asyncio.timeout(HANDSHAKE_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 with aborted_on_cancel(protocol):
                     return await asyncio.get_running_loop().create_connection(lambda: protocol, host, port, ssl=tls)
-        except NO_TLS:
+        except NO_TLS_ERRORS:
             if tls is None or not self._security.clear_too:
                 raise
         # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
@@ -362,13 +362,13 @@ class Transport:
     ) -> bool:
         """Perform the handshake, then read until the connection closes. Return whether the handshake succeeded."""
         loop = asyncio.get_running_loop()
-        handshake_reader = Greetings(protocol.reader)
+        handshake_reader = HandshakeReader(protocol.reader)
         writer = asyncio.StreamWriter(transport, protocol, protocol.reader, loop)
         peer: str | None = None
         try:
             raw_socket = writer.get_extra_info("socket")
             raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            async with asyncio.timeout(HANDSHAKE_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 peer, macs = await self._handshake.shake(handshake_reader, writer, dialed, pending)
             link = Link(writer, loop.time(), macs)
             old_link = self._links.get(peer)
@@ -438,7 +438,7 @@ class Transport:
             # This thread receives nothing while it is blocked on a slow disk, so exclude that time from the timeout.
             blocked_s = loop.time() - slept_at - 1.0
             for peer, link in list(self._links.items()):
-                if loop.time() - link.heard_at > SILENCE_S + blocked_s:
+                if loop.time() - link.heard_at > IDLE_TIMEOUT_S + blocked_s:
                     self._drop(peer, link)
                 else:
                     self.send(peer, Ping())

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import REPAIR, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
 from ringrift_cluster.raft.log_store import SqliteStore, mark_path
 from ringrift_cluster.raft.messages import LogEntry
@@ -17,7 +17,7 @@ from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 
 #: Maximum number of problems reported for individual entries. One lost page can corrupt many entries.
-MAX_SENTENCES = 20
+MAX_ENTRY_PROBLEMS = 20
 
 
 @dataclass(slots=True)
@@ -86,20 +86,20 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
             report.damages.append(str(damage))
             machine = None
             continue
-        report.damages += _contradictions(path, head, index, term, cluster_id, log)
+        report.damages += _check_snapshot_header(path, head, index, term, cluster_id, log)
         if machine is not None:
             report.damages += _replay(machine, log, index, paths)
             if machine.index == index and machine.chain != head.chain:
                 report.damages.append(
                     f"the state digest of the snapshot {path} differs from that of the journal at entry {index}, so "
-                    f"they come from different histories: {REPAIR}"
+                    f"they come from different histories: {REPAIR_INSTRUCTIONS}"
                 )
         machine = loaded
     newest_snapshot_index = positions[-1][0] if positions else 0
     if log and min(log) > max(newest_snapshot_index, 1):
         report.damages.append(
             f"the journal {paths.journal} starts at entry {min(log)}, but no snapshot covers the earlier entries; "
-            f"{REPAIR}"
+            f"{REPAIR_INSTRUCTIONS}"
         )
     if machine is not None:
         report.damages += _replay(machine, log, report.commit, paths)
@@ -108,7 +108,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
 def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry] | None:
     """Verify the journal and return its entries by index, or None if it cannot be read."""
     if not paths.journal.exists():
-        report.damages.append(f"the journal {paths.journal} is missing; {REPAIR}")
+        report.damages.append(f"the journal {paths.journal} is missing; {REPAIR_INSTRUCTIONS}")
         return None
     log: dict[int, LogEntry] = {}
     try:
@@ -125,17 +125,19 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
                 "but truncation of the journal cannot be detected without the file"
             )
         if store.behind:
-            report.damages.append(f"{store.behind}; {REPAIR}")
+            report.damages.append(f"{store.behind}; {REPAIR_INSTRUCTIONS}")
         facts = store.facts()
         problems = []
         for entry, problem in store.walk():
             if problem:
-                problems.append(f"{problem}; {REPAIR}")
+                problems.append(f"{problem}; {REPAIR_INSTRUCTIONS}")
             if entry is not None:
                 log[entry[1]] = entry
-        report.damages += problems[:MAX_SENTENCES]
-        if len(problems) > MAX_SENTENCES:
-            report.damages.append(f"additional corrupt entries in {paths.journal}: {len(problems) - MAX_SENTENCES}")
+        report.damages += problems[:MAX_ENTRY_PROBLEMS]
+        if len(problems) > MAX_ENTRY_PROBLEMS:
+            report.damages.append(
+                f"additional corrupt entries in {paths.journal}: {len(problems) - MAX_ENTRY_PROBLEMS}"
+            )
     except JournalDamaged as damage:
         report.damages.append(str(damage))
         return None
@@ -147,11 +149,13 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
     if log:
         report.first_index, report.last_index = min(log), max(log)
         report.last_term = log[report.last_index][2]
-    report.damages += [f"in the journal {paths.journal}, {problem}; {REPAIR}" for problem in _wrong_terms(report, log)]
+    report.damages += [
+        f"in the journal {paths.journal}, {problem}; {REPAIR_INSTRUCTIONS}" for problem in _check_terms(report, log)
+    ]
     return log
 
 
-def _wrong_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str]:
+def _check_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str]:
     previous_term = 0
     for index, (_, _, term) in sorted(log.items()):
         if term < previous_term:
@@ -163,22 +167,25 @@ def _wrong_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str
         yield f"the commit index is {report.commit}, but the last entry is {report.last_index}"
 
 
-def _contradictions(
+def _check_snapshot_header(
     path: Path, head: Header, index: int, term: int, cluster_id: str, log: dict[int, LogEntry]
 ) -> Iterator[str]:
     if (head.index, head.term) != (index, term):
         yield (
             f"the header of the snapshot {path} has position {head.index}-{head.term}, "
-            f"which does not match the file name; {REPAIR}"
+            f"which does not match the file name; {REPAIR_INSTRUCTIONS}"
         )
     if cluster_id and head.cluster_id != cluster_id:
         yield (
             f"the snapshot {path} belongs to cluster {head.cluster_id}, "
-            f"but the journal belongs to {cluster_id}; {REPAIR}"
+            f"but the journal belongs to {cluster_id}; {REPAIR_INSTRUCTIONS}"
         )
     entry = log.get(index)
     if entry is not None and entry[2] != term:
-        yield f"the snapshot {path} has term {term}, but entry {index} in the journal has term {entry[2]}; {REPAIR}"
+        yield (
+            f"the snapshot {path} has term {term}, but entry {index} in the journal has term {entry[2]}; "
+            f"{REPAIR_INSTRUCTIONS}"
+        )
 
 
 def _replay(machine: StateMachine, log: dict[int, LogEntry], target_index: int, paths: DataDir) -> Iterator[str]:
@@ -192,5 +199,5 @@ def _replay(machine: StateMachine, log: dict[int, LogEntry], target_index: int, 
         try:
             machine.apply(index, entry[2], entry[0][1:])
         except Halt as halt:
-            yield f"entry {index} in the journal {paths.journal} cannot be applied: {halt}; {REPAIR}"
+            yield f"entry {index} in the journal {paths.journal} cannot be applied: {halt}; {REPAIR_INSTRUCTIONS}"
             return

@@ -41,7 +41,7 @@ from ringrift_cluster.raft import (
     status,
 )
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
-from ringrift_cluster.raft.errors import REPAIR, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import Batch, Journal, Store
 from ringrift_cluster.raft.membership import Membership
 from ringrift_cluster.raft.messages import (
@@ -60,7 +60,7 @@ from ringrift_cluster.raft.proposals import Outcome, Proposals
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, sync_obj_settings
 from ringrift_cluster.raft.reads import Reads
 from ringrift_cluster.raft.snapshots import BackgroundTask, Compaction, SnapshotDir, compact
-from ringrift_cluster.raft.voter_list import follow_commit, of_state, reconfigure
+from ringrift_cluster.raft.voter_list import configuration_from_state, follow_commit, reconfigure
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.entries import encode_entry
@@ -70,13 +70,13 @@ from statemachine.types import VoterInfo
 
 _UP, _DOWN = "up", "down"
 #: Interval between scans for expired proposals.
-EXPIRE_S = 0.05
+EXPIRY_INTERVAL_S = 0.05
 #: Maximum time for which an idle leader skips its timers. The timers run every 20 ms in any case.
 IDLE_S = 0.02
 #: Timeout for a leadership transfer that another voter requested or that a full disk triggered.
-HAND_OVER_S = 5.0
+TRANSFER_TIMEOUT_S = 5.0
 #: Interval between leadership transfer attempts by a leader with a full disk. The other disks may be full too.
-HAND_OVER_AGAIN_S = 30.0
+TRANSFER_RETRY_S = 30.0
 
 
 class Links(Protocol):
@@ -126,7 +126,9 @@ class Voter:
         initial_voters = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
         salt = rng.getrandbits(128)
         log_id = f"{salt:032x}"
-        self.membership = Membership(config.node_id, initial_voters, self.journal, log_id, of_state(self.machine.state))
+        self.membership = Membership(
+            config.node_id, initial_voters, self.journal, log_id, configuration_from_state(self.machine.state)
+        )
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
         self.compaction = Compaction(base=index)
         self.fetch = snapshot_transfer.Fetch(snapshots.directory, links.send)
@@ -139,7 +141,7 @@ class Voter:
             self.journal,
             send=partial(pysyncobj_guard.send, self),
             apply=self._apply,
-            urgent=lambda: self.proposals.owes_answers,
+            urgent=lambda: self.proposals.has_unsent_results,
         )
         self.raft = self.sync_obj.state
         self.raft.applied = max(self.raft.applied, index)
@@ -166,7 +168,7 @@ class Voter:
         self._inbox: deque[tuple[str, Message | str]] = deque()
         self._batch: Batch | None = None
         self._expired_at = 0.0
-        self._hand_over_at = 0.0
+        self._next_transfer_at = 0.0
         self._committed_at = 0.0
         #: The applied index at which the buffer's subscribers were last notified.
         self._announced = self.raft.applied
@@ -254,7 +256,7 @@ class Voter:
         return (
             raft.applied == raft.commit == self.journal.last_index
             and now - self._committed_at < IDLE_S
-            and not (self.reads.waiting or self.proposals.owes_answers or self.proposals.held)
+            and not (self.reads.waiting or self.proposals.has_unsent_results or self.proposals.held)
             and self.changes.running is None
         )
 
@@ -266,7 +268,7 @@ class Voter:
                 self.sync_obj.append(entry.data)
                 proposals.appended(self.journal.last_index, entry)
             return
-        leader = prevote.leader_of(self)
+        leader = prevote.current_leader(self)
         if leader is not None and leader in self.connected_peers:
             proposals.forward(leader, now)
 
@@ -294,7 +296,7 @@ class Voter:
         was_leader = raft.role == LEADER
         self.sync_obj.tick(election=prevote.may_begin(self, now))
         if was_leader and raft.role != LEADER:
-            prevote.postpone(self)
+            prevote.reset_election_timeout(self)
         if not proposals.held:
             membership_change.step(self, now)
         follow_commit(self)
@@ -302,10 +304,10 @@ class Voter:
         leadership_transfer.step(self, now)
         if self.reads.waiting:
             self.reads.answer(self.machine, raft.applied, status.contact_age_s(self, now), now)
-        if now - self._expired_at >= EXPIRE_S:
+        if now - self._expired_at >= EXPIRY_INTERVAL_S:
             self._expired_at = now
             proposals.expire(now)
-        proposals.send_answers()
+        proposals.send_results()
         if not self.membership.cluster_id:
             self.membership.find_cluster_id(raft.commit)
         compact(self, now)
@@ -338,15 +340,15 @@ class Voter:
             self.membership.proved(peer)
         match message:
             case ForwardProposals():
-                self.proposals.take_forward(peer, message, self.clock(), leading=self.raft.role == LEADER)
+                self.proposals.on_forwarded_proposals(peer, message, self.clock(), leading=self.raft.role == LEADER)
             case Forwarded():
-                self.proposals.take_forwarded(peer, message)
+                self.proposals.on_forward_results(peer, message)
             case FetchPart():
-                snapshot_transfer.give(self, peer, message)
+                snapshot_transfer.send_chunk(self, peer, message)
             case SnapshotPart():
                 snapshot_transfer.take(self, peer, message)
             case HandOver():
-                leadership_transfer.start(self, message.target or None, HAND_OVER_S, lambda leader: None)
+                leadership_transfer.start(self, message.target or None, TRANSFER_TIMEOUT_S, lambda leader: None)
             case Ping():
                 pass
             case TimeoutNow() if not self._can_win():
@@ -406,10 +408,10 @@ class Voter:
         self.proposals.closed = reason if is_leader else None
         now = self.clock()
         if reason is None:
-            self._hand_over_at = 0.0
-        elif is_leader and self.membership.others and now >= self._hand_over_at:
-            self._hand_over_at = now + HAND_OVER_AGAIN_S
-            leadership_transfer.start(self, None, HAND_OVER_S, lambda leader: None)
+            self._next_transfer_at = 0.0
+        elif is_leader and self.membership.others and now >= self._next_transfer_at:
+            self._next_transfer_at = now + TRANSFER_RETRY_S
+            leadership_transfer.start(self, None, TRANSFER_TIMEOUT_S, lambda leader: None)
 
     def halt(self, reason: str) -> None:
         """Stop the voter permanently and fail all pending requests."""
@@ -439,25 +441,27 @@ def open_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> Stat
         if not is_empty and journal.first_index > 1:
             raise JournalDamaged(
                 f"the journal of {node_id} starts at entry {journal.first_index}, but no snapshot covers the "
-                f"earlier entries; {REPAIR}"
+                f"earlier entries; {REPAIR_INSTRUCTIONS}"
             )
         return StateMachine()
     head, machine = snapshot
     if is_empty and not journal.fact("node_id"):
-        raise JournalDamaged(f"there is a snapshot at entry {head.index}, but the journal is missing; {REPAIR}")
+        raise JournalDamaged(
+            f"there is a snapshot at entry {head.index}, but the journal is missing; {REPAIR_INSTRUCTIONS}"
+        )
     cluster_id = journal.fact("cluster_id")
     if cluster_id and head.cluster_id != cluster_id:
         raise JournalDamaged(
             f"the snapshot at entry {head.index} belongs to cluster {head.cluster_id}, "
-            f"but the journal belongs to {cluster_id}; {REPAIR}"
+            f"but the journal belongs to {cluster_id}; {REPAIR_INSTRUCTIONS}"
         )
     if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
         journal.reset(head.index, head.term)
-        journal.configurations.restart(of_state(machine.state))
+        journal.configurations.restart(configuration_from_state(machine.state))
         journal.set_fact("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:
         raise JournalDamaged(
             f"the journal of {node_id} starts at entry {journal.first_index}, but its newest snapshot ends at "
-            f"entry {head.index}; {REPAIR}"
+            f"entry {head.index}; {REPAIR_INSTRUCTIONS}"
         )
     return machine

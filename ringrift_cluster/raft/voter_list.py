@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
 
-def of_state(state: State) -> Configuration:
+def configuration_from_state(state: State) -> Configuration:
     """Return the configuration that has been applied to the state."""
     voter_list = state.voters
     return Configuration(voter_list.index, voter_list.voters, voter_list.request)
 
 
-def of_entry(index: int, data: bytes) -> Configuration:
+def decode_configuration(index: int, data: bytes) -> Configuration:
     """Decode a configuration entry without its type byte. Raises ValueError if the data is not a configuration."""
     try:
         commands = decode_entry(data).commands
@@ -80,7 +80,7 @@ class Configurations:
     def added(self, index: int, data: bytes) -> None:
         """Record an appended configuration entry. Raises ValueError if the entry cannot be decoded."""
         previous = self.effective
-        self._known.append(of_entry(index, data))
+        self._known.append(decode_configuration(index, data))
         self._tell(previous)
 
     def truncated(self, index: int) -> None:

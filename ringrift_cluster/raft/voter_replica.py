@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from executors.storage.disk_errors import DiskTrouble
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import leadership_transfer, membership_change, snapshots
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.raft.event_loop import ConsensusThread
@@ -105,7 +105,7 @@ class RaftReplica:
 
         def ended(task: asyncio.Task[T]) -> None:
             query_tasks.discard(task)
-            loop.call_soon_threadsafe(_take_over, value, task)
+            loop.call_soon_threadsafe(_copy_task_result, value, task)
 
         def reader(done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError) -> None:
             if isinstance(machine_or_error, ReplicaError):
@@ -208,7 +208,7 @@ class RaftReplica:
         return self._thread.removed
 
     @property
-    def disk_trouble(self) -> DiskTrouble | None:
+    def disk_trouble(self) -> DiskError | None:
         """The disk fault, if this voter has stopped because it currently cannot write."""
         return self._thread.disk_trouble
 
@@ -266,14 +266,14 @@ class RaftReplica:
 
         The file is retained for at least one minute after it was last requested. Raises Halted or Stale.
         """
-        return await self._ask(partial(snapshots.want, self._voter, max_behind))
+        return await self._ask(partial(snapshots.request_snapshot, self._voter, max_behind))
 
 
 async def _evaluate(query: Callable[[State], T], state: State) -> T:
     return query(state)
 
 
-def _take_over(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
+def _copy_task_result(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
     """Copy the result or exception of a consensus thread task to a future on the current event loop."""
     if value.done():
         return

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Self
 
-from ringrift_cluster.relay.protocol import BEAT_S, PIECE_BYTES, AnswerHead, TunnelRequest
+from ringrift_cluster.relay.protocol import CHUNK_BYTES, KEEPALIVE_INTERVAL_S, AnswerHead, TunnelRequest
 
 log = logging.getLogger("ringrift.relay")
 
@@ -23,7 +23,7 @@ RELAYED_CALLER = "ringrift.vouched"
 _QUEUE_SIZE = 2
 
 
-class AnswerBroken(Exception):  # noqa: N818 - names a state of the world
+class IncompleteResponse(Exception):  # noqa: N818 - names a state of the world
     """The application stopped before completing its response."""
 
 
@@ -59,7 +59,7 @@ class AsgiRequest:
         """Wait for the response status and media type. Raises AnswerBroken."""
         start = await self._messages.get()
         if start is None or start["type"] != "http.response.start":
-            raise AnswerBroken(f"the handler for {self._request.path} did not send a response")
+            raise IncompleteResponse(f"the handler for {self._request.path} did not send a response")
         headers = {name.lower(): value for name, value in start["headers"]}
         return AnswerHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
@@ -67,18 +67,18 @@ class AsgiRequest:
         """Yield the body in chunks of bounded size, or an empty chunk after an idle interval. Raises AnswerBroken."""
         while True:
             try:
-                async with asyncio.timeout(BEAT_S):
+                async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
                     message = await self._messages.get()
             except TimeoutError:
                 yield b""
                 continue
             if message is None:
-                raise AnswerBroken(f"the response to {self._request.path} was interrupted")
+                raise IncompleteResponse(f"the response to {self._request.path} was interrupted")
             body = message.get("body", b"")
             if not body:
                 yield b""
-            for start in range(0, len(body), PIECE_BYTES):
-                yield bytes(body[start : start + PIECE_BYTES])
+            for start in range(0, len(body), CHUNK_BYTES):
+                yield bytes(body[start : start + CHUNK_BYTES])
             if not message.get("more_body", False):
                 return
 

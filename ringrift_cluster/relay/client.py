@@ -16,12 +16,12 @@ from executors.backoff import Backoff
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import describe_error
-from ringrift_cluster.protocol.problems import MEDIA_TYPE, TABLE, Problem, problem_document, read_problem
-from ringrift_cluster.relay.asgi_request import AnswerBroken, AsgiApp, AsgiRequest
+from ringrift_cluster.protocol.problems import ERROR_KINDS, MEDIA_TYPE, Problem, problem_document, read_problem
+from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
-    BEAT,
-    BEAT_S,
-    SILENCE_S,
+    IDLE_TIMEOUT_S,
+    KEEPALIVE_FRAME,
+    KEEPALIVE_INTERVAL_S,
     AnswerHead,
     ChannelDecoder,
     TunnelRequest,
@@ -36,16 +36,16 @@ log = logging.getLogger("ringrift.relay")
 
 CONNECT_S = 3.0
 #: A response is abandoned if the voter does not read from it for this long.
-UNREAD_S = 60.0
+WRITE_TIMEOUT_S = 60.0
 #: Delay between attempts to open a channel.
 BACKOFF = Backoff(0.2, 5.0)
 #: How long to avoid a voter after its channel failed.
-AVOID_S = 10.0
+FAILED_VOTER_COOLDOWN_S = 10.0
 #: How long a node that is shutting down waits for in-flight responses.
-FINISH_S = 1.0
+SHUTDOWN_GRACE_S = 1.0
 
 
-class ChannelEnded(Exception):  # noqa: N818 - an expected outcome
+class ChannelClosed(Exception):  # noqa: N818 - an expected outcome
     """The voter rejected or closed the channel. The message gives the reason."""
 
 
@@ -73,7 +73,7 @@ class TunnelClient:
         self._rng = rng or random.Random()
         self._clock = clock
         self._failed_at: dict[str, float] = {}
-        self._answers: set[asyncio.Task[None]] = set()
+        self._response_tasks: set[asyncio.Task[None]] = set()
         #: The voter that the channel is connected to (empty if there is no channel), and the time when it was opened.
         self.voter = ""
         self.since_s = 0.0
@@ -86,14 +86,14 @@ class TunnelClient:
 
     @property
     def answering(self) -> int:
-        return len(self._answers)
+        return len(self._response_tasks)
 
     def metrics(self) -> dict[str, float]:
         """Return the tunnel metrics of this follower."""
         return {
             "relay_channel_open": bool(self.voter),
             "relay_channel_opened_total": self.opened,
-            "relay_answers_open": len(self._answers),
+            "relay_answers_open": len(self._response_tasks),
         }
 
     async def run(self) -> None:
@@ -103,8 +103,8 @@ class TunnelClient:
             while True:
                 voter, opened_before = self._choose(), self.opened
                 try:
-                    await self._keep_channel(voter)
-                except (httpx.HTTPError, BrokenFrame, ChannelEnded) as error:
+                    await self._serve_channel(voter)
+                except (httpx.HTTPError, BrokenFrame, ChannelClosed) as error:
                     self._failed_at[voter] = self._clock()
                     self.last_error = f"voter {voter}: {describe_error(error)}"
                     # While no channel can be opened, avoid logging the same error repeatedly.
@@ -116,13 +116,13 @@ class TunnelClient:
                 # Also wait after switching voters, because the preferred voter may change with every keepalive.
                 await asyncio.sleep(next(retry_delays))
         finally:
-            for task in self._answers:
+            for task in self._response_tasks:
                 task.cancel()
 
-    async def finish_answers(self) -> None:
+    async def finish_responses(self) -> None:
         """Wait briefly for in-flight responses to finish before the node shuts down."""
-        if self._answers:
-            await asyncio.wait(self._answers, timeout=FINISH_S)
+        if self._response_tasks:
+            await asyncio.wait(self._response_tasks, timeout=SHUTDOWN_GRACE_S)
 
     def _choose(self) -> str:
         """Choose the voter for the channel, preferring the current replication source unless it failed recently.
@@ -132,15 +132,15 @@ class TunnelClient:
         requests for this node either. The source may also be another follower, or a voter under a different name; those
         sources do not accept channels.
         """
-        cutoff_s = self._clock() - AVOID_S
+        cutoff_s = self._clock() - FAILED_VOTER_COOLDOWN_S
         return min(
             self._voters.voting,
             key=lambda voter: (max(self._failed_at.get(voter, cutoff_s), cutoff_s), voter != self._voters.source),
         )
 
-    async def _keep_channel(self, voter: str) -> None:
+    async def _serve_channel(self, voter: str) -> None:
         """Serve one channel until another voter is preferred. Raises HTTPError, BrokenFrame or ChannelEnded."""
-        url, timeout = self._voters.url(voter), httpx.Timeout(SILENCE_S, connect=CONNECT_S)
+        url, timeout = self._voters.url(voter), httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_S)
         headers = {"accept-encoding": "identity"}
         request = self._http.build_request(
             "GET", f"{url}/relay/channel", params={"node_id": self._node}, headers=headers, timeout=timeout
@@ -149,7 +149,7 @@ class TunnelClient:
         try:
             if response.status_code != httpx.codes.OK:
                 problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
-                raise ChannelEnded(problem.detail or f"the channel request returned HTTP {response.status_code}")
+                raise ChannelClosed(problem.detail or f"the channel request returned HTTP {response.status_code}")
             decoder = ChannelDecoder()
             async for data in response.aiter_raw():
                 if not self.voter:
@@ -158,50 +158,53 @@ class TunnelClient:
                     log.info("event=channel_open voter=%s", voter)
                 for payload in decoder.feed(data):
                     if payload:
-                        self._start_answer(decode_request(payload), url)
+                        self._start_response(decode_request(payload), url)
                 preferred_voter = self._choose()
                 if preferred_voter != voter and preferred_voter == self._voters.source:
                     log.info("event=channel_moves voter=%s to=%s", voter, preferred_voter)
                     return
-            raise ChannelEnded("the voter closed the channel")
+            raise ChannelClosed("the voter closed the channel")
         finally:
             self.voter = ""
             await response.aclose()
 
-    def _start_answer(self, request: TunnelRequest, url: str) -> None:
-        in_flight = len(self._answers)
+    def _start_response(self, request: TunnelRequest, url: str) -> None:
+        in_flight = len(self._response_tasks)
         if in_flight >= 2 * MAX_OPEN_REQUESTS:
             log.warning("event=relayed_request_dropped path=%s open=%d", request.path, in_flight)
             return  # Send no error response: a voter that respects its own limit never sends this many requests.
         if in_flight >= MAX_OPEN_REQUESTS:
             problem = Problem("busy", f"{self._node} is already handling {in_flight} relayed requests; retry later")
-            handler = self._refuse(request, url, problem)
+            handler = self._send_error(request, url, problem)
         elif allowed_request(request.method, request.path) is None:
             # The voter may run a newer release that allows more routes.
-            handler = self._refuse(
+            handler = self._send_error(
                 request, url, Problem("forbidden", f"{self._node} does not allow relayed requests to {request.path}")
             )
         else:
-            handler = self._answer(request, url)
+            handler = self._respond(request, url)
         task = asyncio.create_task(handler, name="relay-answer")
-        self._answers.add(task)
-        task.add_done_callback(self._ended)
+        self._response_tasks.add(task)
+        task.add_done_callback(self._on_response_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._answers.discard(task)
+    def _on_response_done(self, task: asyncio.Task[None]) -> None:
+        self._response_tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("event=relay_answer_failed", exc_info=error)
 
-    async def _answer(self, request: TunnelRequest, url: str) -> None:
+    async def _respond(self, request: TunnelRequest, url: str) -> None:
         """Send the response to the voter that sent the request, even if the channel has moved to another voter."""
-        async with AsgiRequest(self._app, request) as local_request, aclosing(_answer_frames(local_request)) as frames:
+        async with (
+            AsgiRequest(self._app, request) as local_request,
+            aclosing(_response_frames(local_request)) as frames,
+        ):
             await self._send(request, url, frames)
 
-    async def _refuse(self, request: TunnelRequest, url: str, problem: Problem) -> None:
+    async def _send_error(self, request: TunnelRequest, url: str, problem: Problem) -> None:
         log.warning(
             "event=relayed_request_refused method=%s path=%s code=%s", request.method, request.path, problem.code
         )
-        head = AnswerHead(TABLE[problem.code].status, MEDIA_TYPE)
+        head = AnswerHead(ERROR_KINDS[problem.code].status, MEDIA_TYPE)
         body = msgspec.json.encode(problem_document(problem))
         await self._send(request, url, encode_message(head) + encode_frame(body))
 
@@ -211,24 +214,24 @@ class TunnelClient:
                 f"{url}/relay/answers/{request.id}",
                 content=frames,
                 headers={"content-type": "application/octet-stream"},
-                timeout=httpx.Timeout(SILENCE_S, connect=CONNECT_S, write=UNREAD_S),
+                timeout=httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_S, write=WRITE_TIMEOUT_S),
             )
-        except (httpx.HTTPError, AnswerBroken) as error:
+        except (httpx.HTTPError, IncompleteResponse) as error:
             log.info("event=relay_answer_broke path=%s reason=%s", request.path, error)
             return
         if response.status_code != httpx.codes.OK:
             log.info("event=relay_answer_unwanted path=%s status=%d", request.path, response.status_code)
 
 
-async def _answer_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
+async def _response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
     """Yield the frames of one response, with keepalives until its header is available. Raises AnswerBroken."""
     head: AnswerHead | None = None
     while head is None:
         try:
-            async with asyncio.timeout(BEAT_S):
+            async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
                 head = await local_request.head()
         except TimeoutError:
-            yield BEAT
+            yield KEEPALIVE_FRAME
     yield encode_message(head)
     async with aclosing(local_request.pieces()) as chunks:
         async for chunk in chunks:

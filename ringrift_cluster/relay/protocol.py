@@ -23,14 +23,14 @@ from statemachine.types import Scope
 #: Maximum size of one frame. Longer bodies are split into several frames.
 MAX_FRAME_BYTES = 256 * 1024
 #: Size of the chunks into which a response body is split.
-PIECE_BYTES = 64 * 1024
+CHUNK_BYTES = 64 * 1024
 #: Maximum size of a request body.
 MAX_BODY_BYTES = 128 * 1024
 MAX_QUERY_CHARS = 2048
 #: Idle time after which a keepalive is sent, and idle time after which the receiver closes the connection.
-BEAT_S, SILENCE_S = 2.0, 10.0
+KEEPALIVE_INTERVAL_S, IDLE_TIMEOUT_S = 2.0, 10.0
 MEDIA_TYPES = r"^(?:application/(?:json|problem\+json|x-ndjson)|text/plain)(?:;[ -~]*)?$"
-BEAT = frames.encode_frame(b"", 0)
+KEEPALIVE_FRAME = frames.encode_frame(b"", 0)
 
 
 class RelayedCaller(Struct, frozen=True, array_like=True):

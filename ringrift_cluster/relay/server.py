@@ -12,9 +12,9 @@ from msgspec import structs
 
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.relay.protocol import (
-    BEAT,
-    BEAT_S,
-    SILENCE_S,
+    IDLE_TIMEOUT_S,
+    KEEPALIVE_FRAME,
+    KEEPALIVE_INTERVAL_S,
     AnswerHead,
     ChannelDecoder,
     TunnelRequest,
@@ -27,7 +27,7 @@ MAX_OPEN_REQUESTS = 16
 #: Maximum number of open channels on one voter.
 MAX_CHANNELS = 4096
 #: Maximum time to wait for a response header.
-HEAD_S = 10.0
+RESPONSE_HEADER_TIMEOUT_S = 10.0
 
 
 class NoChannel(Exception):  # noqa: N818 - an expected outcome
@@ -38,7 +38,7 @@ class TunnelBusy(Exception):  # noqa: N818 - an expected outcome
     """The request was not sent, because too many requests or channels are open."""
 
 
-class NoAnswer(Exception):  # noqa: N818 - an expected outcome
+class NoResponse(Exception):  # noqa: N818 - an expected outcome
     """The request was sent, but no complete response was received."""
 
 
@@ -62,18 +62,18 @@ class Channel:
 
     def close(self) -> None:
         self.closed = True
-        self._waiting.put_nowait(BEAT)
+        self._waiting.put_nowait(KEEPALIVE_FRAME)
 
     async def next_frame(self) -> bytes:
-        """Return the next queued frame, or a keepalive if no frame arrives within `BEAT_S`."""
+        """Return the next queued frame, or a keepalive if no frame arrives within `KEEPALIVE_INTERVAL_S`."""
         try:
-            async with asyncio.timeout(BEAT_S):
+            async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
                 return await self._waiting.get()
         except TimeoutError:
-            return BEAT
+            return KEEPALIVE_FRAME
 
 
-class RelayedAnswer:
+class RelayedResponse:
     """A streaming response from a follower, consisting of a header and body chunks.
 
     An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoAnswer or
@@ -89,12 +89,12 @@ class RelayedAnswer:
         self._done.set()
 
 
-class PendingAnswer:
+class PendingResponse:
     """A request that has been sent and is waiting for its response header."""
 
     def __init__(self, node: str) -> None:
         self.node = node
-        self.begun: asyncio.Future[RelayedAnswer] = asyncio.get_running_loop().create_future()
+        self.begun: asyncio.Future[RelayedResponse] = asyncio.get_running_loop().create_future()
         #: Whether the follower has sent a keepalive for this request.
         self.alive = False
 
@@ -106,7 +106,7 @@ class TunnelServer:
         self._new_id = new_id
         self._clock = clock
         self.channels: dict[str, Channel] = {}
-        self._pending: dict[str, PendingAnswer] = {}
+        self._pending: dict[str, PendingResponse] = {}
         #: Number of in-flight requests for each node.
         self.open_requests: Counter[str] = Counter()
         self.requests = 0
@@ -146,7 +146,7 @@ class TunnelServer:
     async def frames(self, channel: Channel) -> AsyncGenerator[bytes, None]:
         """Yield the frames to send through a channel until it is closed."""
         # Send a keepalive immediately to confirm to the follower that the channel is open.
-        yield BEAT
+        yield KEEPALIVE_FRAME
         while not channel.closed:
             yield await channel.next_frame()
 
@@ -160,7 +160,7 @@ class TunnelServer:
 
     # Requests
 
-    async def ask(self, node: str, request: TunnelRequest) -> RelayedAnswer:
+    async def ask(self, node: str, request: TunnelRequest) -> RelayedResponse:
         """Send a request to a node and wait for the response header.
 
         Raises NoChannel or TunnelBusy if the request was not sent, or NoAnswer if the node did not respond.
@@ -171,40 +171,40 @@ class TunnelServer:
         if self.open_requests[node] >= MAX_OPEN_REQUESTS:
             raise TunnelBusy(f"{node} is already handling {MAX_OPEN_REQUESTS} relayed requests; retry later")
         request = structs.replace(request, id=self._new_id())
-        pending = PendingAnswer(node)
-        response: RelayedAnswer | None = None
+        pending = PendingResponse(node)
+        response: RelayedResponse | None = None
         channel.put(encode_message(request))
         self.requests += 1
         self._pending[request.id] = pending
         self.open_requests[node] += 1
         try:
-            async with asyncio.timeout(HEAD_S):
+            async with asyncio.timeout(RESPONSE_HEADER_TIMEOUT_S):
                 response = await pending.begun
             return response
         except TimeoutError:
             if not pending.alive:
                 # The connection may be broken. If the node is still running, it opens a new channel.
                 channel.close()
-            raise NoAnswer(f"{node} did not respond within {HEAD_S:g} s") from None
+            raise NoResponse(f"{node} did not respond within {RESPONSE_HEADER_TIMEOUT_S:g} s") from None
         finally:
             del self._pending[request.id]
             if response is None:
-                self._give_up(node, pending.begun)
+                self._abandon_request(node, pending.begun)
 
-    def _give_up(self, node: str, response_future: asyncio.Future[RelayedAnswer]) -> None:
+    def _abandon_request(self, node: str, response_future: asyncio.Future[RelayedResponse]) -> None:
         """Release a request whose caller is no longer waiting for the response."""
         if response_future.done() and not response_future.cancelled() and response_future.exception() is None:
             response_future.result().leave()  # The response arrived just as the caller stopped waiting.
         else:
             response_future.cancel()
-            self._finished(node)
+            self._release_request_slot(node)
 
-    def _finished(self, node: str) -> None:
+    def _release_request_slot(self, node: str) -> None:
         self.open_requests[node] -= 1
         if not self.open_requests[node]:
             del self.open_requests[node]
 
-    async def receive_answer(
+    async def receive_response(
         self, id: str, node: str, receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
     ) -> bool:
         """Pass a follower's response to the waiting caller, and return once the caller has finished reading it.
@@ -217,25 +217,25 @@ class TunnelServer:
         if pending is None or pending.begun.done() or (node and node != pending.node):
             return False
         response_future = pending.begun
-        chunks = _pieces(receive, token_valid)
+        chunks = _read_payloads(receive, token_valid)
         try:
-            head = await _head(chunks, pending)
-        except (NoAnswer, BrokenFrame) as error:
+            head = await _read_header(chunks, pending)
+        except (NoResponse, BrokenFrame) as error:
             if not response_future.done():
-                response_future.set_exception(NoAnswer(f"{pending.node} did not respond: {error}"))
+                response_future.set_exception(NoResponse(f"{pending.node} did not respond: {error}"))
             raise
         if head is None or response_future.done():
             return False
         done = asyncio.Event()
-        response_future.set_result(RelayedAnswer(head, chunks, done))
+        response_future.set_result(RelayedResponse(head, chunks, done))
         try:
             await done.wait()
         finally:
-            self._finished(pending.node)
+            self._release_request_slot(pending.node)
         return True
 
 
-async def _head(chunks: AsyncGenerator[bytes, None], pending: PendingAnswer) -> AnswerHead | None:
+async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> AnswerHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
     Raises NoAnswer or BrokenFrame.
@@ -249,21 +249,21 @@ async def _head(chunks: AsyncGenerator[bytes, None], pending: PendingAnswer) -> 
     raise BrokenFrame("the response ended before its header was received")
 
 
-async def _pieces(
+async def _read_payloads(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
 ) -> AsyncGenerator[bytes, None]:
     """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoAnswer or BrokenFrame."""
     decoder = ChannelDecoder()
     while True:
         try:
-            async with asyncio.timeout(SILENCE_S):
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
                 message = await receive()
         except TimeoutError:
-            raise NoAnswer(f"no data was received from the node for {SILENCE_S:g} s") from None
+            raise NoResponse(f"no data was received from the node for {IDLE_TIMEOUT_S:g} s") from None
         if message["type"] == "http.disconnect":
-            raise NoAnswer("the connection to the node was lost")
+            raise NoResponse("the connection to the node was lost")
         if not token_valid():
-            raise NoAnswer("the node's token has expired or was revoked")
+            raise NoResponse("the node's token has expired or was revoked")
         for payload in decoder.feed(message.get("body", b"")):
             yield payload
         if not message.get("more_body", False):

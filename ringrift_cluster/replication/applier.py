@@ -19,7 +19,7 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 log = logging.getLogger(__name__)
 
 #: Number of entries to apply before yielding to other tasks on the event loop.
-_SLICE = 64
+_ENTRIES_PER_YIELD = 64
 
 
 class StateDiverged(Exception):  # noqa: N818 - describes a condition
@@ -72,9 +72,9 @@ class Applier:
         if self.frozen is not None or self.machine is None:
             return self.frozen
         level = self.machine.state.cluster.feature_level
-        return self._too_old(level) if level > SUPPORTED_FEATURE_LEVEL else None
+        return self._upgrade_required_message(level) if level > SUPPORTED_FEATURE_LEVEL else None
 
-    def _too_old(self, level: int) -> str:
+    def _upgrade_required_message(self, level: int) -> str:
         return (
             f"the cluster is at feature level {level}, but {self.node_id} only supports level"
             f" {SUPPORTED_FEATURE_LEVEL}; install a newer release on this node"
@@ -133,7 +133,7 @@ class Applier:
                 f"voter {voter} sent entries up to index {machine.index} but reported index {source.index}"
             )
         if machine.chain != source.chain:
-            self._diverged(machine.index, voter)
+            self._handle_divergence(machine.index, voter)
         self.applied = max(self.applied, source.through)
         for removed_voter in sorted(set(self.source.voters if self.source else ()).difference(source.voters)):
             log.info("event=voter_left voter=%s reason=%s", removed_voter, "removed from the Raft configuration")
@@ -154,14 +154,14 @@ class Applier:
                 self._stop(machine, str(halt))
                 return
             if machine.chain != frame.chain:
-                self._diverged(frame.index, voter)
+                self._handle_divergence(frame.index, voter)
             self.applied = frame.index
             self.entries.append(AppliedEntry(frame.index, frame.term, frame.entry, frame.chain))
-            if count % _SLICE == 0:
+            if count % _ENTRIES_PER_YIELD == 0:
                 self.notify()
                 await asyncio.sleep(0)
 
-    def _diverged(self, index: int, voter: str) -> None:
+    def _handle_divergence(self, index: int, voter: str) -> None:
         self._divergences += 1
         log.error("event=chain_mismatch index=%d voter=%s times=%d", index, voter, self._divergences)
         if self._divergences >= 2:
@@ -176,7 +176,7 @@ class Applier:
         """Stop at an entry that cannot be applied. The state stays readable if the entry needs a newer release."""
         level = machine.state.cluster.feature_level
         if level > SUPPORTED_FEATURE_LEVEL:
-            self.frozen = f"{self._too_old(level)}; replication is stopped at entry {machine.index}"
+            self.frozen = f"{self._upgrade_required_message(level)}; replication is stopped at entry {machine.index}"
         else:
             self.halted = f"{self.node_id} stopped at entry {machine.index}: {reason}"
         log.error("event=feed_stopped reason=%s", self.frozen or self.halted)

@@ -31,11 +31,11 @@ Send = Callable[[dict[str, Any]], Awaitable[None]]
 TOKEN_VALID = "ringrift.admitted"  # noqa: S105 - a dictionary key, not a secret
 
 #: Number of followers to write to before yielding to other tasks on the event loop.
-_SLICE = 64
+_STREAMS_PER_YIELD = 64
 #: Delay after a broadcast, as a multiple of its duration, so that other tasks on the event loop can run.
 _PAUSE_FACTOR = 4
 #: Maximum number of entries fetched in one read of the log.
-_ENTRIES = 1000
+_MAX_ENTRIES_PER_READ = 1000
 
 
 class ChangeSignal:
@@ -98,12 +98,12 @@ class Broadcast:
         self, source: FeedSource, *, each_s: float, moment_s: float, beat_s: float, clock: Callable[[], float]
     ) -> None:
         self._source = source
-        self._each_s = each_s
-        self._moment_s = moment_s
-        self._beat_s = beat_s
+        self._delay_per_follower_s = each_s
+        self._max_batch_delay_s = moment_s
+        self._keepalive_interval_s = beat_s
         self._clock = clock
         #: The broadcast group. Every member is at `_index`, or is about to receive the message that takes it there.
-        self._together: dict[FollowerStream, None] = {}
+        self._broadcast_group: dict[FollowerStream, None] = {}
         self._index = 0
         self._chain = b""
         self._through = 0
@@ -112,26 +112,26 @@ class Broadcast:
         self._writer: asyncio.Task[None] | None = None
         self._changes = ChangeSignal()
         #: Whether entries have been applied since the writer task last read the log.
-        self._has_news = False
-        self._ticket: int | None = None
+        self._has_new_entries = False
+        self._subscription_id: int | None = None
         self._closed = False
 
     def open(self) -> None:
         """Subscribe to newly applied entries. Called when a stream starts; only the first call has an effect."""
-        if self._ticket is None and not self._closed:
+        if self._subscription_id is None and not self._closed:
             loop = asyncio.get_running_loop()
-            self._ticket = self._source.subscribe(lambda: self._applied(loop))
+            self._subscription_id = self._source.subscribe(lambda: self._on_entries_applied(loop))
 
     def close(self) -> None:
         """Close all streams."""
         self._closed = True
-        if self._ticket is not None:
-            self._source.unsubscribe(self._ticket)
-            self._ticket = None
+        if self._subscription_id is not None:
+            self._source.unsubscribe(self._subscription_id)
+            self._subscription_id = None
         self._release_all()
         self._changes.notify()
 
-    def _ended(self, stream: FollowerStream) -> bool:
+    def _should_close(self, stream: FollowerStream) -> bool:
         """Return whether a stream must end because it expired, its token is invalid, or either side has closed."""
         return self._closed or stream.writer.closed or self._clock() >= stream.ends_at_s or not stream.token_valid()
 
@@ -142,12 +142,12 @@ class Broadcast:
         status = self._source.status()
         if status.halted:
             raise Problem("halted", status.halted)
-        if not _same(stream.cluster, status.cluster_id):
+        if not _cluster_ids_match(stream.cluster, status.cluster_id):
             raise Problem(
                 protocol.OTHER_CLUSTER, f"this node belongs to cluster {status.cluster_id}, not {stream.cluster}"
             )
-        available = following(self._source, stream.index, stream.chain)
-        if self._together:
+        available = entries_after(self._source, stream.index, stream.chain)
+        if self._broadcast_group:
             # Stop at the position of the broadcast group so that the follower can join the group.
             available = [entry for entry in available if entry.index <= self._index]
         entries, index, chain = self._fill_message(available, stream.index, stream.chain)
@@ -163,7 +163,7 @@ class Broadcast:
                     await send(_body_event(message))
                 # The empty write blocks until the follower has read most of the buffered data.
                 await send(_body_event(b""))
-                if self._ended(stream):
+                if self._should_close(stream):
                     return
                 message, should_send = self.next_message(stream)
                 if should_send:
@@ -179,62 +179,63 @@ class Broadcast:
         except Problem as problem:
             log.info("event=stream_ended code=%s reason=%s", problem.code, problem)
         finally:
-            self._together.pop(stream, None)
+            self._broadcast_group.pop(stream, None)
 
     async def _changed(self, stream: FollowerStream) -> bool:
         """Wait until a new message may be available. Return False if the keepalive interval passes first."""
         initial_index = self._index
-        if not self._together:
-            self._has_news = False
+        if not self._broadcast_group:
+            self._has_new_entries = False
         return await self._changes.wait_until(
-            lambda: self._closed or self._index != initial_index or self._may_join(stream), self._beat_s
+            lambda: self._closed or self._index != initial_index or self._may_join(stream), self._keepalive_interval_s
         )
 
     def _may_join(self, stream: FollowerStream) -> bool:
-        if self._together:
+        if self._broadcast_group:
             return (stream.index, stream.chain) == (self._index, self._chain)
         return stream.index <= self._source.status().applied
 
     def _join(self, stream: FollowerStream) -> asyncio.Future[None]:
         """Add a stream to the broadcast group, and return a future that resolves when the stream leaves the group."""
-        if not self._together:
+        if not self._broadcast_group:
             self._index, self._chain, self._through = stream.index, stream.chain, 0
             self._written_s = self._clock()
         released = stream.released = asyncio.get_running_loop().create_future()
-        self._together[stream] = None
+        self._broadcast_group[stream] = None
         if self._writer is None or self._writer.done():
             self._writer = asyncio.create_task(self._write(), name="feed-writer")
-            self._writer.add_done_callback(self._writer_ended)
+            self._writer.add_done_callback(self._on_writer_done)
         return released
 
     # Broadcast group: serving all caught-up followers
 
-    def _writer_ended(self, writer: asyncio.Task[None]) -> None:
+    def _on_writer_done(self, writer: asyncio.Task[None]) -> None:
         """Close all streams if the writer task failed unexpectedly. The followers then reconnect."""
         failure = None if writer.cancelled() else writer.exception()
         if failure is not None:
             log.error("event=feed_writer_failed", exc_info=failure)
             self.close()
 
-    def _applied(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _on_entries_applied(self, loop: asyncio.AbstractEventLoop) -> None:
         """Signal that entries were applied. Called from the thread that applies them, which may outlive the loop."""
-        if self._has_news:
+        if self._has_new_entries:
             return
-        self._has_news = True
+        self._has_new_entries = True
         try:
             loop.call_soon_threadsafe(self._changes.notify)
         except RuntimeError:
             return  # The event loop is closed, so there are no tasks to notify.
 
     async def _write(self) -> None:
-        while self._together:
+        while self._broadcast_group:
             await self._changes.wait_until(
-                lambda: self._has_news or self._closed, self._written_s + self._beat_s - self._clock()
+                lambda: self._has_new_entries or self._closed,
+                self._written_s + self._keepalive_interval_s - self._clock(),
             )
-            if self._has_news:
+            if self._has_new_entries:
                 await asyncio.sleep(max(0.0, self._written_s + self._pause_s - self._clock()))
             # Clear the flag before reading the log, so that entries applied later set it again.
-            self._has_news = False
+            self._has_new_entries = False
             await self._release_ended()
             await self._write_new()
             self._changes.notify()
@@ -242,62 +243,69 @@ class Broadcast:
     async def _release_ended(self) -> None:
         """Remove expired or unauthorized streams from the broadcast group, at most once per keepalive interval."""
         now = self._clock()
-        if now - self._checked_s < self._beat_s:
+        if now - self._checked_s < self._keepalive_interval_s:
             return
         self._checked_s = now
-        for count, stream in enumerate(list(self._together), 1):
-            if stream in self._together and self._ended(stream):
+        for count, stream in enumerate(list(self._broadcast_group), 1):
+            if stream in self._broadcast_group and self._should_close(stream):
                 self._release(stream)
-            if count % _SLICE == 0:
+            if count % _STREAMS_PER_YIELD == 0:
                 await asyncio.sleep(0)
 
     async def _write_new(self) -> None:
         """Broadcast new entries, or an empty message if the keepalive interval has passed."""
         elapsed_s = 0.0
         has_more = True
-        while has_more and self._together:
+        while has_more and self._broadcast_group:
             status = self._source.status()
-            available = self._source.feed_since(self._index, _ENTRIES)
-            cluster = next(iter(self._together)).cluster
-            if available is None or status.halted or not _same(cluster, status.cluster_id):
+            available = self._source.feed_since(self._index, _MAX_ENTRIES_PER_READ)
+            cluster = next(iter(self._broadcast_group)).cluster
+            if available is None or status.halted or not _cluster_ids_match(cluster, status.cluster_id):
                 # Return all streams to catch-up mode, where each is handled according to its own position.
                 self._release_all()
                 return
             entries, index, chain = self._fill_message(available, self._index, self._chain)
-            has_more = len(entries) < len(available) or len(available) == _ENTRIES
-            if not entries and status.applied <= self._through and self._clock() < self._written_s + self._beat_s:
+            has_more = len(entries) < len(available) or len(available) == _MAX_ENTRIES_PER_READ
+            if (
+                not entries
+                and status.applied <= self._through
+                and self._clock() < self._written_s + self._keepalive_interval_s
+            ):
                 break
             message = self._message(status, entries, index, chain)
             previous_index, self._index, self._chain, self._through = self._index, index, chain, status.applied
             self._written_s = self._clock()
             elapsed_s += await self._write_to_all(message, previous_index)
-        self._pause_s = max(min(len(self._together) * self._each_s, self._moment_s), _PAUSE_FACTOR * elapsed_s)
+        self._pause_s = max(
+            min(len(self._broadcast_group) * self._delay_per_follower_s, self._max_batch_delay_s),
+            _PAUSE_FACTOR * elapsed_s,
+        )
 
     async def _write_to_all(self, message: bytes, previous_index: int) -> float:
         """Write a message to the group members that are at the previous index, and return the seconds spent."""
         index, chain = self._index, self._chain
         elapsed_s, started_s = 0.0, self._clock()
-        for count, stream in enumerate(list(self._together), 1):
+        for count, stream in enumerate(list(self._broadcast_group), 1):
             writer = stream.writer
-            if stream.index == previous_index and stream in self._together:
+            if stream.index == previous_index and stream in self._broadcast_group:
                 if writer.full or writer.closed:
                     self._release(stream)
                 else:
                     writer.write_body(message)
                     stream.index, stream.chain = index, chain
-            if count % _SLICE == 0:
+            if count % _STREAMS_PER_YIELD == 0:
                 elapsed_s += self._clock() - started_s
                 await asyncio.sleep(0)
                 started_s = self._clock()
         return elapsed_s + self._clock() - started_s
 
     def _release(self, stream: FollowerStream) -> None:
-        del self._together[stream]
+        del self._broadcast_group[stream]
         if stream.released is not None and not stream.released.done():
             stream.released.set_result(None)
 
     def _release_all(self) -> None:
-        for stream in list(self._together):
+        for stream in list(self._broadcast_group):
             self._release(stream)
 
     # Messages
@@ -309,7 +317,7 @@ class Broadcast:
         size = 0
         for count, entry in enumerate(entries):
             size += len(entry.entry)
-            if count and size > protocol.PIECE_BYTES:
+            if count and size > protocol.TARGET_BATCH_BYTES:
                 entries = entries[:count]
                 break
         return entries, *((entries[-1].index, entries[-1].chain) if entries else (index, chain))
@@ -335,25 +343,26 @@ class Broadcast:
         )
 
 
-def following(source: FeedSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
+def entries_after(source: FeedSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
     """Return the entries after a log position, oldest first. Raises Problem if the follower needs a snapshot."""
-    entries = source.feed_since(index - 1, _ENTRIES) if index > 0 else None
+    entries = source.feed_since(index - 1, _MAX_ENTRIES_PER_READ) if index > 0 else None
     if entries and entries[0].index == index:
         if entries[0].chain != chain:
             raise Problem(
                 protocol.OTHER_HISTORY, f"the state digest at entry {index} differs on this node; fetch a snapshot"
             )
-        entries = entries[1:] or source.feed_since(index, _ENTRIES)
+        entries = entries[1:] or source.feed_since(index, _MAX_ENTRIES_PER_READ)
     else:
-        entries = source.feed_since(index, _ENTRIES)
+        entries = source.feed_since(index, _MAX_ENTRIES_PER_READ)
     if entries is None:
         raise Problem(
-            protocol.FELL_OUT, f"the log entries after index {index} are no longer retained; fetch a snapshot"
+            protocol.ENTRIES_NOT_RETAINED,
+            f"the log entries after index {index} are no longer retained; fetch a snapshot",
         )
     return entries
 
 
-def _same(cluster: str, local_cluster: str) -> bool:
+def _cluster_ids_match(cluster: str, local_cluster: str) -> bool:
     """Return whether two cluster IDs are compatible. An empty ID is not yet known and matches any ID."""
     return not cluster or not local_cluster or cluster == local_cluster
 

@@ -17,13 +17,13 @@ from typing import Any, Self, TypeVar
 import httpx
 
 from executors.backoff import Backoff
-from executors.storage.disk_errors import trouble_with
-from ringrift_cluster.config.members import urls_in_log
+from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication.applier import Applier, StateDiverged
 from ringrift_cluster.replication.follower_snapshot import StoredSnapshot
 from ringrift_cluster.replication.options import FollowerConfig
-from ringrift_cluster.replication.protocol import FELL_OUT
+from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import PositionRefused, TokenEnded, VoterClient, VoterFailed
 from statemachine import replica as rp
 from statemachine.replica import NEVER_MS, Consistency, Proposed, Read, ReplicaStatus
@@ -80,11 +80,11 @@ class FollowerReplica:
         replica = cls(config, http, **options)
         replica._loop = asyncio.get_running_loop()
         await replica._load_snapshot()
-        replica._task = asyncio.create_task(replica._follow(), name="feed")
-        replica._task.add_done_callback(replica._ended)
+        replica._task = asyncio.create_task(replica._replicate(), name="feed")
+        replica._task.add_done_callback(replica._on_replication_done)
         return replica
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_replication_done(self, task: asyncio.Task[None]) -> None:
         """Halt the replica if the replication task failed unexpectedly, so that the failure is visible."""
         failure = None if task.cancelled() else task.exception()
         if failure is not None:
@@ -103,7 +103,7 @@ class FollowerReplica:
             self._update_voters()
             log.info("event=resumed index=%d cluster=%s", stored.index, stored.cluster_id)
 
-    async def _follow(self) -> None:
+    async def _replicate(self) -> None:
         """Replicate until the state halts or freezes, switching to the next voter whenever the current one fails."""
         applier = self.applier
         while not applier.stopped:
@@ -114,7 +114,7 @@ class FollowerReplica:
             except PositionRefused as rejection:
                 log.warning("event=position_refused code=%s reason=%s", rejection.code, rejection)
                 self._needs_snapshot = True
-                if rejection.code != FELL_OUT:
+                if rejection.code != ENTRIES_NOT_RETAINED:
                     applier.drop_state()
                 if self._snapshot_untried:
                     # The voter no longer has the entries that follow its own snapshot. Wait, then try another voter.
@@ -133,7 +133,7 @@ class FollowerReplica:
                 await self._back_off(str(error))
             except OSError as error:
                 folder = applier.snapshot.path.parent
-                await self._back_off(f"cannot write to {folder}: {trouble_with(folder, error)}")
+                await self._back_off(f"cannot write to {folder}: {diagnose_error(folder, error)}")
 
     async def _back_off(self, reason: str) -> None:
         """Switch to the next voter and wait for a delay that increases with the number of consecutive failures."""
@@ -153,7 +153,7 @@ class FollowerReplica:
         applier = self.applier
         applier.snapshot.download.parent.mkdir(parents=True, exist_ok=True)
         await self.voters.download_snapshot(applier.snapshot.download)
-        stored, machine = await applier.snapshot.adopt_download()
+        stored, machine = await applier.snapshot.install_download()
         self._snapshot_untried = True
         self.snapshots_taken += 1
         if applier.cluster_id not in ("", stored.cluster_id):
@@ -188,11 +188,11 @@ class FollowerReplica:
 
     def _update_voters(self) -> None:
         local_node_id = self.config.node_id
-        urls = urls_in_log(self.applier.require_machine().state)
+        urls = voter_urls_from_state(self.applier.require_machine().state)
         self.voters.update_addresses({name: url for name, url in urls.items() if name != local_node_id})
 
     @property
-    def _trouble(self) -> str:
+    def _replication_error(self) -> str:
         """The reason why replication is failing, or an empty string if it is working."""
         return self.last_error if self.failures else ""
 
@@ -253,8 +253,8 @@ class FollowerReplica:
             return is_applied and (not fresh or applier.age_ms <= self.config.fresh_s * 1000)
 
         if not await applier.wait_until(is_readable, wait_s):
-            if applier.machine is None and applier.halted is None and self._trouble:
-                raise rp.Stale(f"{self.config.node_id} has no cluster state yet: {self._trouble}")
+            if applier.machine is None and applier.halted is None and self._replication_error:
+                raise rp.Stale(f"{self.config.node_id} has no cluster state yet: {self._replication_error}")
             applier.require_machine()
             if applier.applied < at_least:
                 raise rp.Stale(
@@ -322,7 +322,7 @@ class FollowerReplica:
             clock_ms=machine.state.now_ms if machine else 0,
             halted=applier.halted,
             read_only=applier.read_only,
-            trouble=self._trouble,
+            trouble=self._replication_error,
         )
 
     def live_state(self) -> State | None:

@@ -7,7 +7,7 @@ import logging
 from dataclasses import dataclass
 from pathlib import Path
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, freeze, header
@@ -54,7 +54,7 @@ class FollowerSnapshot:
             return None
         except OSError as error:
             # The follower can fetch a snapshot from a voter instead.
-            log.warning("event=own_snapshot_unread file=%s reason=%s", self.path, trouble_with(self.path, error))
+            log.warning("event=own_snapshot_unread file=%s reason=%s", self.path, diagnose_error(self.path, error))
             return None
         except SnapshotDamaged as error:
             log.warning("event=own_snapshot_damaged file=%s reason=%s", self.path, error)
@@ -63,10 +63,10 @@ class FollowerSnapshot:
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         return self._latest, machine
 
-    async def adopt_download(self) -> tuple[StoredSnapshot, StateMachine]:
+    async def install_download(self) -> tuple[StoredSnapshot, StateMachine]:
         """Verify a completed download and install it as the local snapshot. Raises SnapshotDamaged or OSError."""
         head, machine = await asyncio.to_thread(load_snapshot, self.download)
-        await self._saved()
+        await self._wait_for_save()
         rename_snapshot(self.download, self.path)
         self._generation += 1
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
@@ -83,7 +83,7 @@ class FollowerSnapshot:
         try:
             self.path.unlink(missing_ok=True)
         except OSError as error:
-            log.warning("event=own_snapshot_kept file=%s reason=%s", self.path, trouble_with(self.path, error))
+            log.warning("event=own_snapshot_kept file=%s reason=%s", self.path, diagnose_error(self.path, error))
 
     def save_when_due(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
         """Start writing a new snapshot if enough entries have been applied since the previous snapshot."""
@@ -93,12 +93,12 @@ class FollowerSnapshot:
 
     async def save(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
         """Write a snapshot of the current state unless one already exists. On failure, `error` holds the reason."""
-        await self._saved()
+        await self._wait_for_save()
         if self.latest is None or self.latest.index < machine.index:
             self._start_saving(machine, cluster_id, voters)
-            await self._saved()
+            await self._wait_for_save()
 
-    async def _saved(self) -> None:
+    async def _wait_for_save(self) -> None:
         if self._saving is not None:
             await asyncio.shield(self._saving)
 
@@ -111,7 +111,7 @@ class FollowerSnapshot:
         try:
             await asyncio.to_thread(self._write_file, frozen, head)
         except OSError as error:
-            disk_error = trouble_with(self.path, error)
+            disk_error = diagnose_error(self.path, error)
             self.error = f"cannot write the snapshot {self.path}: {disk_error}"
             log.warning("event=own_snapshot_failed file=%s reason=%s", self.path, disk_error)
             return

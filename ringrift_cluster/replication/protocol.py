@@ -61,17 +61,17 @@ MSGPACK = "application/msgpack"
 #: Maximum stream duration that a follower may request.
 MAX_STREAM_S = 3600.0
 #: Maximum interval between messages on a stream.
-BEAT_S = 0.5
+KEEPALIVE_INTERVAL_S = 0.5
 #: Target size of the entries in one message. A larger entry is sent in its own message.
-PIECE_BYTES = 64 * 1024
+TARGET_BATCH_BYTES = 64 * 1024
 #: Maximum message size that a follower accepts.
-MAX_MESSAGE_BYTES = 2 * (PIECE_BYTES + MAX_ENTRY_BYTES)
+MAX_MESSAGE_BYTES = 2 * (TARGET_BATCH_BYTES + MAX_ENTRY_BYTES)
 
 #: Maximum snapshot size that a follower accepts.
 MAX_SNAPSHOT_BYTES = 64 * 1024 * 1024 * 1024
 
 #: HTTP 409 error codes. Each means that the follower cannot resume from its log position and must fetch a snapshot.
-OTHER_CLUSTER, OTHER_HISTORY, FELL_OUT = "other_cluster", "other_history", "fell_out"
+OTHER_CLUSTER, OTHER_HISTORY, ENTRIES_NOT_RETAINED = "other_cluster", "other_history", "fell_out"
 
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
 Chain = Annotated[bytes, Meta(min_length=32, max_length=32)]

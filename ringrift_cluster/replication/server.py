@@ -14,8 +14,15 @@ import msgspec
 from starlette.responses import FileResponse, Response
 
 from ringrift_cluster.connections.limits import BODY_WRITER
-from ringrift_cluster.protocol.http_ranges import admit_range
-from ringrift_cluster.protocol.problems import MEDIA_TYPE, TABLE, Problem, as_problem, problem_document, problem_headers
+from ringrift_cluster.protocol.http_ranges import validate_range
+from ringrift_cluster.protocol.problems import (
+    ERROR_KINDS,
+    MEDIA_TYPE,
+    Problem,
+    as_problem,
+    problem_document,
+    problem_headers,
+)
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, Broadcast, FollowerStream
 from ringrift_cluster.replication.protocol import FeedSource
@@ -23,8 +30,8 @@ from statemachine import replica as rp
 from statemachine.snapshot_format import Header, SnapshotDamaged, read_header
 
 #: Delay for batching entries into one message: the delay added per follower, and the maximum delay.
-_EACH_S = 0.0003
-_MOMENT_S = 0.1
+_DELAY_PER_FOLLOWER_S = 0.0003
+_MAX_BATCH_DELAY_S = 0.1
 
 
 class FeedApp:
@@ -38,15 +45,15 @@ class FeedApp:
         self,
         source: FeedSource,
         *,
-        each_s: float = _EACH_S,
-        moment_s: float = _MOMENT_S,
-        beat_s: float = protocol.BEAT_S,
+        each_s: float = _DELAY_PER_FOLLOWER_S,
+        moment_s: float = _MAX_BATCH_DELAY_S,
+        beat_s: float = protocol.KEEPALIVE_INTERVAL_S,
         most: int = 4096,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create the application, with a limit on the number of concurrent follower streams."""
         self._source = source
-        self._most = most
+        self._max_streams = most
         self._clock = clock
         self._broadcast = Broadcast(source, each_s=each_s, moment_s=moment_s, beat_s=beat_s, clock=clock)
         #: Number of currently open streams.
@@ -56,12 +63,12 @@ class FeedApp:
         if scope["type"] != "http":
             return
         try:
-            response = await self._answer(scope)
+            response = await self._dispatch(scope)
         except (Problem, rp.ReplicaError) as error:
-            response = _refusal(as_problem(error))
+            response = _error_response(as_problem(error))
         await response(scope, receive, send)
 
-    async def _answer(self, scope: Any) -> Response:
+    async def _dispatch(self, scope: Any) -> Response:
         method, path = scope["method"], scope["path"]
         match (method, path.rsplit("/", 1)[-1]):
             case ("GET" | "HEAD", "snapshot"):
@@ -89,7 +96,7 @@ class FeedApp:
             raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
         file = await self._source.snapshot_file(max_behind)
         try:
-            head = await asyncio.to_thread(_header_of, file.path)
+            head = await asyncio.to_thread(_read_snapshot_header, file.path)
         except (OSError, SnapshotDamaged) as error:
             raise Problem("not_ready", f"cannot read the snapshot: {error}; retry the request") from error
         size = file.path.stat().st_size
@@ -102,20 +109,20 @@ class FeedApp:
             "ringrift-term": str(head.term),
             "ringrift-chain": head.chain.hex(),
         }
-        admit_range(scope["headers"], size, "the snapshot")
+        validate_range(scope["headers"], size, "the snapshot")
         return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
 
     # Entries
 
     def _entries(self, query: Mapping[str, str], scope: Any) -> Response:
         """Return the entry stream. Build the first message up front so that errors can still set the HTTP status."""
-        seconds = _number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
-        after = _integer(query.get("after"), "after", 2**62)
-        chain = _chain(query.get("chain", ""))
+        seconds = _parse_number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
+        after = _parse_integer(query.get("after"), "after", 2**62)
+        chain = _parse_chain(query.get("chain", ""))
         extensions = scope.get("extensions", {})
-        if seconds and self.streams >= self._most:
+        if seconds and self.streams >= self._max_streams:
             raise Problem(
-                "busy", f"this node has reached its limit of {self._most} replication streams; use another voter"
+                "busy", f"this node has reached its limit of {self._max_streams} replication streams; use another voter"
             )
         ends_at_s = self._clock() + seconds
         token_valid = extensions.get(TOKEN_VALID, lambda: True)
@@ -152,12 +159,12 @@ class _Stream(Response):
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
-def _header_of(path: Path) -> Header:
+def _read_snapshot_header(path: Path) -> Header:
     with path.open("rb") as source:
         return read_header(source)
 
 
-def _number(text: str | None, name: str, maximum: float) -> float:
+def _parse_number(text: str | None, name: str, maximum: float) -> float:
     try:
         value = float(text or "")
     except ValueError:
@@ -167,14 +174,14 @@ def _number(text: str | None, name: str, maximum: float) -> float:
     return value
 
 
-def _integer(text: str | None, name: str, maximum: int) -> int:
+def _parse_integer(text: str | None, name: str, maximum: int) -> int:
     value = int(text) if text and len(text) < 20 and text.isascii() and text.isdigit() else -1
     if not 0 <= value <= maximum:
         raise Problem("invalid", f"{name} must be an integer from 0 to {maximum}")
     return value
 
 
-def _chain(text: str) -> bytes:
+def _parse_chain(text: str) -> bytes:
     try:
         chain = bytes.fromhex(text)
     except ValueError:
@@ -184,6 +191,6 @@ def _chain(text: str) -> bytes:
     return chain
 
 
-def _refusal(problem: Problem) -> Response:
-    body, status = msgspec.json.encode(problem_document(problem)), TABLE[problem.code].status
+def _error_response(problem: Problem) -> Response:
+    body, status = msgspec.json.encode(problem_document(problem)), ERROR_KINDS[problem.code].status
     return Response(body, status, headers=problem_headers(problem), media_type=MEDIA_TYPE)

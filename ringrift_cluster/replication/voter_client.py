@@ -10,14 +10,14 @@ from pathlib import Path
 
 import httpx
 
-from executors.storage.download import Download, Rest, SourceFailed, rest_headers, rest_in
+from executors.storage.download import Download, OffsetStream, SourceFailed, response_stream, resume_headers
 from executors.storage.store import BlobError, FileTooLarge
 from ringrift_cluster.connections.voters import (
-    CONNECT_S,
+    CONNECT_TIMEOUT_S,
     VoterConnection,
-    answered_within,
     describe_refusal,
-    read_answer,
+    read_response_body,
+    response_deadline,
 )
 from ringrift_cluster.protocol.http_errors import describe_error
 from ringrift_cluster.protocol.problems import Problem, ProblemDocument, read_problem
@@ -25,13 +25,13 @@ from ringrift_cluster.replication import protocol
 from statemachine.errors import UNDECODABLE
 
 #: Maximum time to receive one complete stream message or error response.
-TRANSFER_S = 20.0
+MESSAGE_TIMEOUT_S = 20.0
 #: Switch to another voter after this long without data. A healthy voter sends a message every 0.5 seconds.
-SILENCE_S = 3.0
+IDLE_TIMEOUT_S = 3.0
 #: A stream that ends before this fraction of its requested duration is treated as a failure.
-_MIN_SHARE = 0.9
+_MIN_DURATION_FRACTION = 0.9
 #: Upper bound on the relative drift between the monotonic clocks of two nodes.
-DRIFT = 0.001
+MAX_CLOCK_DRIFT = 0.001
 
 
 class VoterFailed(Exception):  # noqa: N818 - describes a condition
@@ -79,10 +79,10 @@ class VoterClient(VoterConnection):
                 params=params,
                 # Disable compression, because a small compressed message could expand beyond the size limits.
                 headers={"accept-encoding": "identity"},
-                timeout=httpx.Timeout(CONNECT_S, read=SILENCE_S),
+                timeout=httpx.Timeout(CONNECT_TIMEOUT_S, read=IDLE_TIMEOUT_S),
             ) as response:
                 if response.status_code != 200:
-                    problem = await _read_refusal(response)
+                    problem = await _read_error_response(response)
                     if response.status_code == 409:
                         raise PositionRefused(problem.code, problem.detail)
                     raise _feed_error(voter, response.status_code, problem)
@@ -91,7 +91,7 @@ class VoterClient(VoterConnection):
                         yield received
         except httpx.HTTPError as error:
             raise VoterFailed(f"voter {voter} is not responding ({describe_error(error)})") from error
-        if self._clock() - requested_at < seconds * _MIN_SHARE:
+        if self._clock() - requested_at < seconds * _MIN_DURATION_FRACTION:
             raise VoterFailed(f"voter {voter} closed the replication stream early")
 
     async def _batches(
@@ -113,11 +113,11 @@ class VoterClient(VoterConnection):
                 # The voter read the first message after the request was sent. Its clock shows how much later it read
                 # each subsequent message, regardless of network delay.
                 elapsed_s = (source.clock_ms - first_clock_ms - 1) / 1000
-                yield ReceivedBatch(batch, min(now, requested_at + elapsed_s * (1 - DRIFT)))
+                yield ReceivedBatch(batch, min(now, requested_at + elapsed_s * (1 - MAX_CLOCK_DRIFT)))
             if batches or not decoder.unfinished:
                 complete_at = now
-            elif now - complete_at > TRANSFER_S:
-                raise VoterFailed(f"receiving a message from voter {voter} took more than {TRANSFER_S:g} s")
+            elif now - complete_at > MESSAGE_TIMEOUT_S:
+                raise VoterFailed(f"receiving a message from voter {voter} took more than {MESSAGE_TIMEOUT_S:g} s")
         if decoder.unfinished:
             raise VoterFailed(f"the stream from voter {voter} ended in the middle of a message")
 
@@ -129,17 +129,17 @@ class VoterClient(VoterConnection):
         voter, etag = self.current, ""
 
         @asynccontextmanager
-        async def request_remainder(offset: int) -> AsyncGenerator[Rest, None]:
+        async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream, None]:
             nonlocal etag
-            headers = rest_headers(offset) | {"if-range": etag} if etag else rest_headers(0)
-            url, timeout = self._urls[voter] + protocol.SNAPSHOT, httpx.Timeout(30.0, connect=CONNECT_S)
+            headers = resume_headers(offset) | {"if-range": etag} if etag else resume_headers(0)
+            url, timeout = self._urls[voter] + protocol.SNAPSHOT, httpx.Timeout(30.0, connect=CONNECT_TIMEOUT_S)
             try:
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:
                     if response.status_code not in (200, 206):
-                        problem = await _read_refusal(response)
+                        problem = await _read_error_response(response)
                         raise _feed_error(voter, response.status_code, problem)
                     etag = response.headers.get("etag", "")
-                    yield rest_in(response, offset)
+                    yield response_stream(response, offset)
             except httpx.HTTPError as error:
                 raise SourceFailed(describe_error(error)) from error
 
@@ -163,6 +163,6 @@ def _feed_error(voter: str, status: int, problem: ProblemDocument) -> VoterFaile
     )
 
 
-async def _read_refusal(response: httpx.Response) -> ProblemDocument:
-    async with answered_within(TRANSFER_S):
-        return read_problem(await read_answer(response))
+async def _read_error_response(response: httpx.Response) -> ProblemDocument:
+    async with response_deadline(MESSAGE_TIMEOUT_S):
+        return read_problem(await read_response_body(response))

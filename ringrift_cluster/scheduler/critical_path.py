@@ -9,7 +9,7 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.populations import ROUND
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.work.window import learnt_from
+from statemachine.work.window import totals_with_shared_games
 
 #: After a candidate model completes a step, the scheduler waits this long for its next evaluation to be queued.
 NEXT_STEP_MS = 2_000
@@ -50,14 +50,14 @@ def awaited(state: State, item: Work) -> Awaited:
     if item.work.startswith(f"training-{spec.config}-"):
         # This also matches preprocessing items, whose names start with the name of their training item.
         return Awaited.MODEL
-    totals = learnt_from(state, spec.config)
+    totals = totals_with_shared_games(state, spec.config)
     if spec.work_type == "selfplay" and totals is not None:
         needs_games = totals.new_games < config.training.games_between
         return Awaited.TRAINING if needs_games else Awaited.NOTHING
     return Awaited.TRAINING if spec.work_type in ("selfplay", "initial") else Awaited.NOTHING
 
 
-def verdict_goes_on(state: State) -> bool:
+def gating_work_expected(state: State) -> bool:
     """Return whether the next evaluation of a new candidate model is about to be queued."""
     since = state.now_ms - NEXT_STEP_MS
     return any(

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from statemachine.accounting.speeds import HOUR_MS
 from statemachine.evaluation.elo import rankings
-from statemachine.models.registry import promoting_test
+from statemachine.models.registry import promoting_gauntlet
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import ModelStatus
 from statemachine.state import State
@@ -19,7 +19,7 @@ from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
 #: Maximum and minimum number of recently evaluated models that an estimate is based on.
-MODELS = 10
+MAX_MODELS = 10
 MIN_MODELS = 3
 
 
@@ -46,7 +46,7 @@ def progress(state: State, config: str) -> LearningProgress:
     evaluated_statuses = (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED)
     newest_first = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
     # Fetch one extra model, whose game count marks the start of the measured period.
-    latest = list(islice((row for row in newest_first if row.status in evaluated_statuses), MODELS + 1))
+    latest = list(islice((row for row in newest_first if row.status in evaluated_statuses), MAX_MODELS + 1))
     models = latest[:-1]
     usage_records = state.index.usage.get(config, {}).values()
     games = sum(row.games for row in usage_records if row.work_type == "selfplay")
@@ -59,7 +59,7 @@ def progress(state: State, config: str) -> LearningProgress:
         return LearningProgress()
     gains, variance = [], 0.0
     for row in models:
-        test = promoting_test(state, row)
+        test = promoting_gauntlet(state, row)
         gain, error = elo_gain(test.tally) if test and test.tally else (0.0, 0.0)
         gains.append(gain)
         variance += error**2

@@ -33,13 +33,13 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 
 #: Minimum time charged for a running job. Without it, many jobs would start before the first one affected the shares.
-EXPECTED_MS = 600_000
+MIN_JOB_CHARGE_MS = 600_000
 ELO_PER_POINT = 100
-STARVED_MS = 720_000
+STARVATION_MS_PER_POINT = 720_000
 #: Minimum priority of a config, as a fraction of the mean priority.
-FLOOR = 0.25
+MIN_PRIORITY_FRACTION = 0.25
 #: The priority of configs that have no settings.
-PRIORITY = 10.0
+DEFAULT_PRIORITY = 10.0
 
 
 class Priority(Struct, frozen=True):
@@ -85,16 +85,16 @@ def _starvation(state: State, key: str) -> float:
     end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
     if not end_times or state.index.live("selfplay", key):
         return 0.0
-    return min((state.now_ms - max(end_times)) / STARVED_MS, 5.0)
+    return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 
 
-def parts(priority: Mapping[str, Priority]) -> dict[str, float]:
+def config_shares(priority: Mapping[str, Priority]) -> dict[str, float]:
     """Return the relative share of each config, with a minimum so that no config starves."""
-    minimum = FLOOR * sum(terms.sum for terms in priority.values()) / max(len(priority), 1) or 1.0
+    minimum = MIN_PRIORITY_FRACTION * sum(terms.sum for terms in priority.values()) / max(len(priority), 1) or 1.0
     return {key: max(terms.sum, minimum) * terms.share for key, terms in priority.items()}
 
 
-class Claims:
+class ShareTracker:
     """Tracks how much of a resource each consumer has used, relative to its fair share."""
 
     def __init__(self, part: Callable[[str], float]) -> None:
@@ -127,7 +127,7 @@ class Claims:
 
     def is_over(self, name: str) -> bool:
         """Return whether a consumer exceeds its fair usage by more than one job's time. A smaller excess is noise."""
-        return self.used.get(name, 0.0) - self.fair(name) > EXPECTED_MS
+        return self.used.get(name, 0.0) - self.fair(name) > MIN_JOB_CHARGE_MS
 
     @property
     def level(self) -> float:
@@ -141,12 +141,12 @@ class Claims:
         """
         return self.used.get(name, 0.0) / self._part(name)
 
-    def over_until(self, name: str) -> float:
+    def recovery_level(self, name: str) -> float:
         """Return the `level` at which a consumer no longer exceeds its share."""
-        return (self.used[name] - EXPECTED_MS) / self._part(name)
+        return (self.used[name] - MIN_JOB_CHARGE_MS) / self._part(name)
 
 
-class Running:
+class RunningUsage:
     """The machine time of running jobs. It is updated incrementally, because there may be tens of thousands of jobs."""
 
     def __init__(self, jobs: Iterable[Job] = ()) -> None:
@@ -166,7 +166,7 @@ class Running:
 
     def costs(self, now_ms: int) -> Iterator[tuple[bool, str, str, float]]:
         """Yield (uses GPUs, work type, config, machine time) for each group of running jobs."""
-        latest = now_ms - EXPECTED_MS
+        latest = now_ms - MIN_JOB_CHARGE_MS
         for (work_type, config, gpus, sharers), since in self._since.items():
             spent_ms = len(since) * now_ms - sum([at if at < latest else latest for at in since.values()])
             yield gpus > 0, work_type, config, spent_ms * max(gpus, 1) / sharers
@@ -189,17 +189,17 @@ class Urgency(NamedTuple):
 class Balance:
     """Compares the recent usage of work types and configs with their fair shares, separately for GPUs and CPUs."""
 
-    def __init__(self, state: State, running: Running, share: Mapping[str, float] | None = None) -> None:
-        share = parts(priorities(state)) if share is None else share
+    def __init__(self, state: State, running: RunningUsage, share: Mapping[str, float] | None = None) -> None:
+        share = config_shares(priorities(state)) if share is None else share
         self.state = state
         self._now_ms = state.now_ms
         #: A work item whose priority exceeds that of every gating and training stage is scheduled ahead of them.
-        self._highest = max(
+        self._max_stage_priority = max(
             (max(c.gate.stage.priority, c.training.stage.priority) for c in state.configs().values()), default=1_000
         )
-        self.types = {on_gpu: Claims(state.schedule.share) for on_gpu in (True, False)}
-        self.configs: dict[tuple[bool, str], Claims] = defaultdict(
-            lambda: Claims(lambda config: share.get(config, PRIORITY))
+        self.types = {on_gpu: ShareTracker(state.schedule.share) for on_gpu in (True, False)}
+        self.configs: dict[tuple[bool, str], ShareTracker] = defaultdict(
+            lambda: ShareTracker(lambda config: share.get(config, DEFAULT_PRIORITY))
         )
         for record in state.usage.values():
             self._use(record.on_gpu, record.work_type, record.config, usage.recent_ms(record, state.now_ms))
@@ -211,7 +211,7 @@ class Balance:
 
     def add(self, job: Job) -> None:
         """Charge the usage of a job that is running or about to start."""
-        cost = usage.cost_ms(job, max(self._now_ms, job.granted_at_ms + EXPECTED_MS))
+        cost = usage.cost_ms(job, max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS))
         self._use(bool(job.gpus), job.work_type, job.config, cost)
 
     def _use(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
@@ -225,7 +225,9 @@ class Balance:
     def place(self, item: Work) -> Urgency:
         """Return the part of a work item's sort key that does not depend on fair shares."""
         blocked_result, priority = awaited(self.state, item), item.spec.priority
-        critical_rank = Awaited.VERDICT if priority > self._highest else min(blocked_result, Awaited.TRAINING)
+        critical_rank = (
+            Awaited.VERDICT if priority > self._max_stage_priority else min(blocked_result, Awaited.TRAINING)
+        )
         return Urgency(critical_rank, -priority, blocked_result)
 
     def urgency(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:

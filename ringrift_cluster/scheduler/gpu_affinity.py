@@ -12,17 +12,17 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
-from executors.jobs.templates import board_of
+from executors.jobs.templates import parse_config_key
 
 #: For boards whose name does not include a width, the width of a square with the same number of cells.
 WIDTHS = {"hexagonal": 22}
 #: A smaller fraction of a GPU is treated as zero.
-ROUNDING = 1e-6
+EPSILON = 1e-6
 #: Default config weights for user-submitted work items, used if no GPU config has settings.
-USUAL = {"hex8_2p": 1, "square8_2p": 1, "square19_2p": 1, "hexagonal_2p": 1}
+DEFAULT_WEIGHTS = {"hex8_2p": 1, "square8_2p": 1, "square19_2p": 1, "hexagonal_2p": 1}
 
 
-class Suited(NamedTuple):
+class GpuRange(NamedTuple):
     """The range of GPUs that is preferred for a board size."""
 
     #: The power ratings of the weakest and the strongest GPU in the range.
@@ -37,15 +37,15 @@ class Suited(NamedTuple):
 
 
 @lru_cache(4096)
-def size_of(config: str) -> int:
+def board_size_class(config: str) -> int:
     """Infer the board size class from a config's name, or return 0. The cell count doubles with each class."""
-    board = board_of(config).get("board", "")
+    board = parse_config_key(config).get("board", "")
     match = re.search(r"[0-9]{1,3}$", board)
     width = WIDTHS.get(board, int(match[0]) if match else 0)
     return round(2 * math.log2(width)) if width > 1 else 0
 
 
-def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, Suited]:
+def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuRange]:
     """Return the preferred GPUs for each board size. The result is empty unless there are several board sizes.
 
     `weights` holds the weight of each config that runs self-play on GPUs. `powers` maps a power rating to the number of
@@ -53,7 +53,7 @@ def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict
     """
     sizes: Counter[int] = Counter()
     for config, weight in weights.items():
-        sizes[size_of(config)] += max(weight, 1)
+        sizes[board_size_class(config)] += max(weight, 1)
     del sizes[0]
     unassigned = {power: float(count) for power, count in sorted(powers.items()) if count}
     if len(sizes) < 2 or not unassigned:
@@ -62,8 +62,8 @@ def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict
     ranges = {}
     for size, weight in sorted(sizes.items()):
         fraction = weight / sizes.total()
-        assigned_powers, gpu_count = _take(unassigned, fraction * total_throughput)
-        ranges[size] = Suited(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
+        assigned_powers, gpu_count = _assign_weakest(unassigned, fraction * total_throughput)
+        ranges[size] = GpuRange(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
     return ranges
 
 
@@ -72,7 +72,7 @@ def speed(power: int) -> float:
     return math.sqrt(power)
 
 
-def _take(left: dict[int, float], throughput: float) -> tuple[list[int], float]:
+def _assign_weakest(left: dict[int, float], throughput: float) -> tuple[list[int], float]:
     """Assign the weakest GPUs that together provide the given throughput. Return their power ratings and their count.
 
     A power rating that is shared with larger boards is omitted from the result, unless it is the only one.
@@ -84,10 +84,10 @@ def _take(left: dict[int, float], throughput: float) -> tuple[list[int], float]:
         gpu_count += count
         throughput -= count * speed(power)
         left[power] -= count
-        if left[power] > ROUNDING:
+        if left[power] > EPSILON:
             return assigned_powers[:-1] or assigned_powers, gpu_count
         if len(left) > 1:
             del left[power]
-        if throughput <= ROUNDING:
+        if throughput <= EPSILON:
             break
     return assigned_powers, gpu_count

@@ -124,19 +124,19 @@ GPU_POWER: tuple[tuple[str, int], ...] = (
 #: The power of each variant relative to its base model.
 VARIANTS = (("TI", 1.15), ("SUPER", 1.1), ("LAPTOP", 0.6), ("MAX Q", 0.75))
 #: Discontinued GPUs without tensor cores (Kepler, Maxwell, Pascal and low-end Turing).
-OLD = re.compile(r" (GTX|GTS?|TITAN|MX\d+|[KMP]\d{1,4}|GP100|T\d{3,4}|QUADRO|TESLA) ")
+LEGACY_GPU_PATTERN = re.compile(r" (GTX|GTS?|TITAN|MX\d+|[KMP]\d{1,4}|GP100|T\d{3,4}|QUADRO|TESLA) ")
 #: The power rating per GiB of memory for an unlisted GPU.
 POWER_PER_GIB = 18
 #: Lower ratings per GiB for GPU families that have a lot of memory relative to their speed.
 SLOWER_PER_GIB = (("RADEON", 5), ("ARC", 5))
 #: A GPU that shares system memory has about this many times the memory of a comparable discrete GPU.
-SHARED = 8
+SHARED_MEMORY_FACTOR = 8
 #: Apple chips are rated by this size factor times a factor for their generation, and always rank below discrete GPUs.
 APPLE = {"PRO": 1.5, "MAX": 2.0, "ULTRA": 2.4}
-APPLE_MOST = 19
+MAX_APPLE_POWER = 19
 UNKNOWN_GPU_POWER = 10
 #: Maximum number of MIG slices for the GPUs that do not have the usual 7.
-PARTS = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
+MAX_MIG_SLICES = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
 
 
 @lru_cache(4096)
@@ -144,25 +144,25 @@ def gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
     """Return the relative power of a GPU from its driver-reported name. Set `shared` if the GPU uses system memory."""
     words = f" {' '.join(re.findall(r'[A-Z0-9]+', name.upper()))} "
     if " APPLE " in words or " MPS " in words:
-        return _apple(words)
+        return _apple_power(words)
     gib = memory_bytes / GIB
     power = next((float(power) for keyword, power in GPU_POWER if f" {keyword} " in words), 0.0)
-    if not power and OLD.search(words):
+    if not power and LEGACY_GPU_PATTERN.search(words):
         return round(20 + gib)
     if not power:
         per_gib = next((rating for keyword, rating in SLOWER_PER_GIB if f" {keyword} " in words), POWER_PER_GIB)
-        power = gib * per_gib / (SHARED if shared else 1) or UNKNOWN_GPU_POWER
+        power = gib * per_gib / (SHARED_MEMORY_FACTOR if shared else 1) or UNKNOWN_GPU_POWER
     for variant, factor in VARIANTS:
         power *= factor if f" {variant} " in words else 1.0
     if mig_match := re.search(r" MIG (\d+)G ", words):
-        power *= int(mig_match[1]) / next((slices for keyword, slices in PARTS if f" {keyword} " in words), 7)
+        power *= int(mig_match[1]) / next((slices for keyword, slices in MAX_MIG_SLICES if f" {keyword} " in words), 7)
     return max(round(power), 1)
 
 
-def _apple(words: str) -> int:
+def _apple_power(words: str) -> int:
     generation = re.search(r" M(\d+) ", words)
     size = next((factor for part, factor in APPLE.items() if f" {part} " in words), 1.0)
-    return min(round(size * (3 + int(generation[1]) if generation else 3)), APPLE_MOST)
+    return min(round(size * (3 + int(generation[1]) if generation else 3)), MAX_APPLE_POWER)
 
 
 def gpu_powers(peer: Peer) -> Mapping[str, int]:

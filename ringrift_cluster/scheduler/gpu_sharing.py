@@ -23,18 +23,18 @@ from statemachine.types import Gpu, Needs
 from statemachine.work.eligibility import free_gpus, placement_obstacle
 
 #: The work types whose GPU sharing is limited by measured throughput. Other types are limited by GPU memory.
-SHARING = frozenset({"selfplay", "evaluation"})
+GPU_SHARING_TYPES = frozenset({"selfplay", "evaluation"})
 #: The work type that is measured. Self-play jobs are long, so startup time has little effect on their speed.
-MEASURED = "selfplay"
+MEASURED_WORK_TYPE = "selfplay"
 #: Number of configs that must be measured for each job count, unless fewer configs run self-play on GPUs.
-ENOUGH = 4
+MIN_MEASURED_CONFIGS = 4
 #: An additional job must increase a GPU's total throughput by at least this factor.
-GAIN = 1.1
-FORGET_MS = 86_400_000
-ROUNDS = 3
+MIN_THROUGHPUT_GAIN = 1.1
+MEASUREMENT_TTL_MS = 86_400_000
+FIT_ITERATIONS = 3
 
 
-def most_jobs(state: State) -> Callable[[str], int]:
+def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
     """Return a function that maps a GPU name to its maximum number of jobs. Memory and `limits` may allow fewer."""
     if state.cluster.feature_level < speeds.LEVEL:
         bound = state.limits.jobs_per_gpu
@@ -42,7 +42,7 @@ def most_jobs(state: State) -> Callable[[str], int]:
     measurements = [
         measurement
         for measurement in state.speeds.values()
-        if measurement.work_type == MEASURED and state.now_ms - measurement.at_ms < FORGET_MS
+        if measurement.work_type == MEASURED_WORK_TYPE and state.now_ms - measurement.at_ms < MEASUREMENT_TTL_MS
     ]
     samples = tuple(
         (measurement.config, (measurement.device, measurement.sharers), speeds.median(measurement))
@@ -56,7 +56,7 @@ def most_jobs(state: State) -> Callable[[str], int]:
         jobs = 1
         while (device, jobs) in rates:
             next_rate = rates.get((device, jobs + 1))
-            if next_rate is not None and (jobs + 1) * next_rate < GAIN * jobs * rates[device, jobs]:
+            if next_rate is not None and (jobs + 1) * next_rate < MIN_THROUGHPUT_GAIN * jobs * rates[device, jobs]:
                 break
             jobs += 1
         return jobs
@@ -74,7 +74,7 @@ def _measured(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int
         config.enabled and config.selfplay.stock > 0 and state.needs_of(config.selfplay.stage).gpus > 0
         for config in state.configs().values()
     )
-    required_configs = min(ENOUGH, gpu_config_count) or ENOUGH
+    required_configs = min(MIN_MEASURED_CONFIGS, gpu_config_count) or MIN_MEASURED_CONFIGS
     configs = Counter((measurement.device, measurement.sharers) for measurement in measurements)
     repeated = {
         (measurement.device, measurement.sharers)
@@ -95,7 +95,7 @@ def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tu
             by_gpu[gpu].append((config, speed))
     # The fit is not sensitive to its starting point, and this estimate is close to the result.
     rates = {(device, jobs): gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
-    for _ in range(ROUNDS):
+    for _ in range(FIT_ITERATIONS):
         config_factors = {
             config: median(speed / rates[gpu] for gpu, speed in pairs) for config, pairs in by_config.items()
         }
@@ -107,13 +107,15 @@ def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tu
 
 def target_jobs(state: State, needs: Needs) -> dict[str, int]:
     """Return how many self-play jobs with these resource needs each node should run if it has no other work."""
-    max_jobs = most_jobs(state)
+    max_jobs = max_jobs_per_gpu(state)
     return {
-        peer.peer: job_count for peer in state.peers.values() if (job_count := target_of(state, peer, needs, max_jobs))
+        peer.peer: job_count
+        for peer in state.peers.values()
+        if (job_count := node_target_jobs(state, peer, needs, max_jobs))
     }
 
 
-def target_of(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
+def node_target_jobs(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
     """Return how many self-play jobs with these resource needs one node should run if it has no other work."""
     limits, facts = state.limits, peer.facts
     if placement_obstacle(peer, "selfplay", needs, (), limits) is not None:
@@ -125,13 +127,14 @@ def target_of(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], 
         free = set(free_gpus(peer, "selfplay", needs, (), limits))
         cards = (gpu for gpu in facts.gpus if gpu.uuid in free)
         bounds.append(
-            sum(_on_gpu(gpu, needs, min(max_jobs(gpu.name), limits.jobs_per_gpu)) for gpu in cards) // needs.gpus
+            sum(_jobs_fitting_gpu(gpu, needs, min(max_jobs(gpu.name), limits.jobs_per_gpu)) for gpu in cards)
+            // needs.gpus
         )
     elif needs.cpu_slots:
         bounds.append(facts.cpu_slots // needs.cpu_slots)
     return min(bounds)
 
 
-def _on_gpu(gpu: Gpu, needs: Needs, max_jobs: int) -> int:
+def _jobs_fitting_gpu(gpu: Gpu, needs: Needs, max_jobs: int) -> int:
     """Return how many jobs fit on one GPU. A job that reserves no GPU memory needs the GPU exclusively."""
     return min(max_jobs, (gpu.memory_bytes - gpu.foreign_bytes) // needs.vram_bytes) if needs.vram_bytes else 1

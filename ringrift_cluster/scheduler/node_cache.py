@@ -9,12 +9,12 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ringrift_cluster.scheduler import training_placement
-from ringrift_cluster.scheduler.fair_share import Balance, Running, parts, priorities
-from ringrift_cluster.scheduler.gpu_affinity import USUAL, Suited, size_of, suitable_gpus
+from ringrift_cluster.scheduler.fair_share import Balance, RunningUsage, config_shares, priorities
+from ringrift_cluster.scheduler.gpu_affinity import DEFAULT_WEIGHTS, GpuRange, board_size_class, suitable_gpus
 from ringrift_cluster.scheduler.gpu_performance import gpu_powers
-from ringrift_cluster.scheduler.gpu_sharing import most_jobs, target_of
-from ringrift_cluster.scheduler.node_selection import Demand, Rooms, is_loaded, look_for_work
-from ringrift_cluster.scheduler.training_placement import look_for_training
+from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
+from ringrift_cluster.scheduler.node_selection import Demand, OfferCache, is_loaded, work_offer_function
+from ringrift_cluster.scheduler.training_placement import reservation_offer
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -22,12 +22,12 @@ from statemachine.state import State
 from statemachine.types import Needs
 
 #: How long config shares and GPU sharing limits are cached. Both are derived from finished jobs and gating matches.
-LEARNT_MS = 10_000
+CACHE_TTL_MS = 10_000
 #: Maximum number of nodes whose job capacity is computed in one pass.
 MAX_COUNTED = 1_000
 
 
-class _Seen(NamedTuple):
+class _CachedNode(NamedTuple):
     """The cached state of a node."""
 
     peer: Peer
@@ -37,14 +37,18 @@ class _Seen(NamedTuple):
     jobs: Sequence[Job]
 
 
-class Nodes:
+class NodeCache:
     """A cache of the schedulable nodes and the machine time that their jobs have used."""
 
     def __init__(self) -> None:
-        self.for_work: Rooms[Demand] = Rooms(look_for_work(self._most, lambda size: self._suitable.get(size)))
-        self.for_trainings: Rooms[training_placement.TrainingDemand] = Rooms(look_for_training, of_all=True)
-        self._running = Running()
-        self._seen: dict[str, _Seen] = {}
+        self.for_work: OfferCache[Demand] = OfferCache(
+            work_offer_function(self._max_jobs, lambda size: self._suitable.get(size))
+        )
+        self.for_reservations: OfferCache[training_placement.ReservationDemand] = OfferCache(
+            reservation_offer, of_all=True
+        )
+        self._running = RunningUsage()
+        self._seen: dict[str, _CachedNode] = {}
         #: The fair share of each config.
         self.share: Mapping[str, float] = {}
         #: The target number of jobs on each node, by resource needs.
@@ -54,17 +58,17 @@ class Nodes:
         self._sharing: dict[str, int] = {}
         #: The number of GPUs with each power rating, and the preferred GPUs for each board size.
         self._powers: Counter[int] = Counter()
-        self._suitable: Mapping[int, Suited] = {}
+        self._suitable: Mapping[int, GpuRange] = {}
         #: The weights of the configs that run self-play on GPUs.
         self._weights: Mapping[str, int] = {}
         #: The settings that the cached values were computed from, and the time of that computation.
         self._rules: tuple[object, ...] = ()
-        self._learnt_ms = 0
+        self._refreshed_at_ms = 0
 
     def refresh(self, state: State, *, everywhere: bool = False) -> None:
         """Start a scheduling pass by updating the nodes that have changed since the previous pass."""
         self.for_work.begin(everywhere=everywhere)
-        self.for_trainings.begin(everywhere=everywhere)
+        self.for_reservations.begin(everywhere=everywhere)
         index, cached = state.index, self._seen
         for name, peer in state.peers.items():
             job_names = index.live_jobs.get(name, {})
@@ -72,16 +76,18 @@ class Nodes:
             # Job names are unique and kept in insertion order, so the count and the last name reveal any change.
             fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failures
             previous = cached.get(name)
-            if previous is None or fingerprint != previous.mark or not _alike(peer, previous.peer):
+            if previous is None or fingerprint != previous.mark or not _same_for_scheduling(peer, previous.peer):
                 self._write(
                     state,
                     name,
-                    _Seen(peer, fingerprint, [state.jobs[job] for job in job_names] if _is_there(peer) else ()),
+                    _CachedNode(
+                        peer, fingerprint, [state.jobs[job] for job in job_names] if _is_schedulable(peer) else ()
+                    ),
                 )
         if len(cached) > len(state.peers):
             for name in cached.keys() - state.peers.keys():
                 self._remove(name)
-        self._learn(state)
+        self._refresh_estimates(state)
 
     def balance(self, state: State) -> Balance:
         """Return the fair-share usage of all work types and configs, including running jobs."""
@@ -95,57 +101,57 @@ class Nodes:
         targets = self._targets.setdefault(needs, {})
         if len(targets) < len(self._seen):
             for name in list(islice((name for name in self._seen if name not in targets), MAX_COUNTED)):
-                targets[name] = target_of(state, self._seen[name].peer, needs, self._most)
+                targets[name] = node_target_jobs(state, self._seen[name].peer, needs, self._max_jobs)
         return sum(targets.values())
 
-    def _write(self, state: State, name: str, entry: _Seen) -> None:
+    def _write(self, state: State, name: str, entry: _CachedNode) -> None:
         if name in self._seen:
             self._remove(name)
         self._seen[name] = entry
         for job in entry.jobs:
             self._running.add(job)
-        if _is_there(entry.peer):
+        if _is_schedulable(entry.peer):
             self._powers.update(gpu_powers(entry.peer).values())
             self.for_work.write(name, entry.peer, entry.jobs)
-            self.for_trainings.write(name, entry.peer, entry.jobs)
+            self.for_reservations.write(name, entry.peer, entry.jobs)
 
     def _remove(self, name: str) -> None:
         entry = self._seen.pop(name)
         for job in entry.jobs:
             self._running.remove(job)
-        if _is_there(entry.peer):
+        if _is_schedulable(entry.peer):
             self._powers.subtract(gpu_powers(entry.peer).values())
         for targets in self._targets.values():
             targets.pop(name, None)
         self.for_work.remove(name)
-        self.for_trainings.remove(name)
+        self.for_reservations.remove(name)
 
-    def _learn(self, state: State) -> None:
+    def _refresh_estimates(self, state: State) -> None:
         """Recompute config shares and GPU preferences if the settings have changed or the cache has expired."""
         rules = state.limits, state.timing, state.configs()
         changed = len(self._rules) != len(rules) or any(a is not b for a, b in zip(rules, self._rules, strict=True))
         weights = _weights(state)
-        suitable = suitable_gpus(weights or USUAL, self._powers)
+        suitable = suitable_gpus(weights or DEFAULT_WEIGHTS, self._powers)
         changed |= suitable != self._suitable
-        if not changed and state.now_ms < self._learnt_ms + LEARNT_MS:
+        if not changed and state.now_ms < self._refreshed_at_ms + CACHE_TTL_MS:
             return
-        self._rules, self._learnt_ms = rules, state.now_ms
+        self._rules, self._refreshed_at_ms = rules, state.now_ms
         self._weights, self._suitable = weights, suitable
-        self.share = {key: part * self.time(key) for key, part in parts(priorities(state)).items()}
-        self._measured = most_jobs(state)
+        self.share = {key: part * self.time(key) for key, part in config_shares(priorities(state)).items()}
+        self._measured = max_jobs_per_gpu(state)
         sharing = {device: self._measured(device) for device in self._sharing}
         if changed or sharing != self._sharing:
             self._sharing = sharing
             self._targets.clear()
             self.for_work.forget()
-            self.for_trainings.forget()
+            self.for_reservations.forget()
 
     def time(self, config: str) -> float:
         """Return the GPU time that a config needs for its share, relative to other configs."""
-        gpu_range = self._suitable.get(size_of(config)) if config in self._weights else None
+        gpu_range = self._suitable.get(board_size_class(config)) if config in self._weights else None
         return gpu_range.time if gpu_range else 1.0
 
-    def _most(self, device: str) -> int:
+    def _max_jobs(self, device: str) -> int:
         if device not in self._sharing:
             self._sharing[device] = self._measured(device)
         return self._sharing[device]
@@ -157,11 +163,11 @@ def _weights(state: State) -> Mapping[str, int]:
     return {key: config.weight for key, config in enabled.items() if state.needs_of(config.selfplay.stage).gpus}
 
 
-def _is_there(peer: Peer) -> bool:
+def _is_schedulable(peer: Peer) -> bool:
     return peer.status is PeerStatus.ALIVE and not peer.draining
 
 
-def _alike(a: Peer, b: Peer) -> bool:
+def _same_for_scheduling(a: Peer, b: Peer) -> bool:
     """Return whether two records of a node are equivalent for scheduling. Heartbeats also update unrelated fields."""
     return a is b or (
         a.facts is b.facts
@@ -176,12 +182,12 @@ def _alike(a: Peer, b: Peer) -> bool:
     )
 
 
-_known: WeakKeyDictionary[State, Nodes] = WeakKeyDictionary()
+_caches: WeakKeyDictionary[State, NodeCache] = WeakKeyDictionary()
 
 
-def nodes_of(state: State) -> Nodes:
+def node_cache_for(state: State) -> NodeCache:
     """Return the node cache for a cluster state, creating it on first use."""
-    nodes = _known.get(state)
+    nodes = _caches.get(state)
     if nodes is None:
-        nodes = _known[state] = Nodes()
+        nodes = _caches[state] = NodeCache()
     return nodes

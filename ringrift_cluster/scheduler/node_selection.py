@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
-from ringrift_cluster.scheduler.gpu_affinity import Suited, size_of
+from ringrift_cluster.scheduler.gpu_affinity import GpuRange, board_size_class
 from ringrift_cluster.scheduler.gpu_performance import gpu_powers
-from ringrift_cluster.scheduler.gpu_sharing import SHARING
+from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -25,21 +25,21 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.eligibility import WHOLE_GPU_TYPES, placeable_gpus, placement_obstacle
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
-MAX_ALIKE = 64
+MAX_TIED_NODES = 64
 #: Maximum number of demands with a cached node ranking. The least recently used ranking is evicted.
 MAX_DEMANDS = 32
 #: Maximum number of node evaluations per pass. If more nodes have changed, such as after a failover, the rest are
 #: evaluated in later passes.
-MAX_LOOKS = 256
+MAX_NODE_EVALUATIONS = 256
 #: A node is heavily loaded if its CPU usage reaches this percentage or less than this fraction of its memory is free.
-BUSY_PERCENT, FREE_PART = 80, 0.1
+BUSY_PERCENT, MIN_FREE_RAM_FRACTION = 80, 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class NodeRoom:
+class Allocation:
     """A node and GPUs allocated to a work item, the jobs that must finish first, and the reason for the choice."""
 
     peer: Peer
@@ -58,7 +58,7 @@ class Demand(NamedTuple):
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
     measured: bool
-    #: The board size class (see `size_of`), or 0 if the item needs no GPU.
+    #: The board size class (see `board_size_class`), or 0 if the item needs no GPU.
     size: int = 0
     #: The required programs that are missing on at least one node.
     lacked: tuple[str, ...] = ()
@@ -66,17 +66,17 @@ class Demand(NamedTuple):
 
 def demand_of(state: State, work_type: str, config: str, needs: Needs, template: str) -> Demand:
     """Return the demand of work items with the given type, config, resource needs and template."""
-    measured = work_type in SHARING and needs.gpus == 1 and state.config(config) is not None
+    measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
     kind = work_type if work_type in WHOLE_GPU_TYPES else ""
-    size = size_of(config) if needs.gpus else 0
-    return Demand(kind, needs, measured, size, lacked_of(state, template, config))
+    size = board_size_class(config) if needs.gpus else 0
+    return Demand(kind, needs, measured, size, programs_missing_on_nodes(state, template, config))
 
 
 def is_loaded(peer: Peer) -> bool:
     """Return whether a node is short of CPU or memory, including usage by processes outside the cluster."""
     if not (load := peer.load):
         return False
-    return load.cpu_busy_percent >= BUSY_PERCENT or load.ram_free_bytes < FREE_PART * peer.facts.ram_bytes
+    return load.cpu_busy_percent >= BUSY_PERCENT or load.ram_free_bytes < MIN_FREE_RAM_FRACTION * peer.facts.ram_bytes
 
 
 class NodeOffer(NamedTuple):
@@ -91,12 +91,12 @@ class NodeOffer(NamedTuple):
 
 D = TypeVar("D", bound=Hashable)
 #: A function that returns a node's offer for a demand, given the node's current jobs.
-Look = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
+OfferFunction = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
 #: A node's sort key: (whether it fails often, offer cost), negated free slots, failure count and name.
-Place = tuple[tuple[int, ...], int, int, str]
+NodeRank = tuple[tuple[int, ...], int, int, str]
 
 
-def place_of(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> Place:
+def rank_node(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
     failures = quarantine.failures(peer, state.now_ms, state.timing)
     slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
     # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
@@ -107,25 +107,25 @@ def place_of(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) ->
 class _Ranking:
     """The offers of all nodes for one demand, best first."""
 
-    order: SortedTuples[Place] = field(default_factory=SortedTuples)
-    offers: dict[str, tuple[Place, NodeOffer]] = field(default_factory=dict)
+    order: SortedTuples[NodeRank] = field(default_factory=SortedTuples)
+    offers: dict[str, tuple[NodeRank, NodeOffer]] = field(default_factory=dict)
     #: The nodes whose offers must be recomputed.
     changed: dict[str, None] = field(default_factory=dict)
 
 
-class Rooms(Generic[D]):
+class OfferCache(Generic[D]):
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
-    def __init__(self, look: Look[D], *, of_all: bool = False) -> None:
+    def __init__(self, look: OfferFunction[D], *, of_all: bool = False) -> None:
         self.look = look
         #: Whether `best` returns a result only after all changed nodes have been evaluated.
-        self._of_all = of_all
+        self._requires_all_nodes = of_all
         self._peers: dict[str, Peer] = {}
         self._jobs: dict[str, Sequence[Job]] = {}
         #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
         self._rankings: dict[D, _Ranking] = {}
-        self._looks = 0
+        self._evaluations_left = 0
         self._holders: dict[tuple[str, ...], Counter[str]] = {}
 
     def begin(self, *, everywhere: bool = False) -> None:
@@ -134,7 +134,7 @@ class Rooms(Generic[D]):
             self._changed(name)
         self._planned.clear()
         self._holders.clear()
-        self._looks = sys.maxsize if everywhere else MAX_LOOKS
+        self._evaluations_left = sys.maxsize if everywhere else MAX_NODE_EVALUATIONS
 
     def forget(self) -> None:
         """Discard all cached rankings. Call this after the scheduling rules have changed."""
@@ -160,14 +160,14 @@ class Rooms(Generic[D]):
         self._planned[name] = jobs
         self._changed(name)
 
-    def best(self, state: State, demand: D, item: Work) -> NodeRoom | None:
+    def best(self, state: State, demand: D, item: Work) -> Allocation | None:
         """Return the best allocation for a work item, or None if there is none.
 
         Nodes on which the item has already failed come last. Ties go to the node that stores the most inputs.
         """
         ranking = self._ranking(state, demand)
         best = next((rank for rank in ranking.order if rank[-1] not in item.failed_on), ranking.order.first())
-        if best is None or (self._of_all and ranking.changed):
+        if best is None or (self._requires_all_nodes and ranking.changed):
             return None
         local_inputs = self._local(state, item.reads)
         holders = (
@@ -175,11 +175,11 @@ class Rooms(Generic[D]):
         )
         tied = (rank for rank in holders if rank[0] == best[0])
         _, slots, failures, name = min(
-            [best, *islice(tied, MAX_ALIKE)], key=lambda key: (-local_inputs.get(key[-1], 0), key)
+            [best, *islice(tied, MAX_TIED_NODES)], key=lambda key: (-local_inputs.get(key[-1], 0), key)
         )
         offer = ranking.offers[name][1]
         reason = f"power={-offer.cost[-1]} local_inputs={local_inputs.get(name, 0)} room={-slots} failures={failures}"
-        return NodeRoom(self._peers[name], offer.gpus, offer.jobs, reason, offer.suits)
+        return Allocation(self._peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
     def _changed(self, name: str) -> None:
         for ranking in self._rankings.values():
@@ -195,16 +195,16 @@ class Rooms(Generic[D]):
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
             del self._rankings[next(iter(self._rankings))]
-        for name in list(islice(ranking.changed, self._looks)):
+        for name in list(islice(ranking.changed, self._evaluations_left)):
             del ranking.changed[name]
             peer = self._peers.get(name)
             if peer is None:
                 continue
-            self._looks -= 1
+            self._evaluations_left -= 1
             jobs = self.jobs(name)
             offer = self.look(state, demand, peer, jobs)
             if offer is not None:
-                rank = place_of(state, peer, jobs, offer)
+                rank = rank_node(state, peer, jobs, offer)
                 ranking.offers[name] = rank, offer
                 ranking.order.add(rank)
         return ranking
@@ -219,7 +219,9 @@ class Rooms(Generic[D]):
         return counts
 
 
-def look_for_work(max_jobs: Callable[[str], int], suitable: Callable[[int], Suited | None]) -> Look[Demand]:
+def work_offer_function(
+    max_jobs: Callable[[str], int], suitable: Callable[[int], GpuRange | None]
+) -> OfferFunction[Demand]:
     """Return a function that computes a node's offer for work that has no reservation.
 
     `most` returns the maximum number of jobs for a GPU name. `suitable` returns the preferred GPUs for a board size.

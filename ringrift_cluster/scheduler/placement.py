@@ -25,12 +25,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from ringrift_cluster.scheduler.critical_path import Awaited, awaited
-from ringrift_cluster.scheduler.node_cache import nodes_of
-from ringrift_cluster.scheduler.node_selection import Demand, NodeRoom, demand_of, placeholder_job
-from ringrift_cluster.scheduler.queue_order import Turns
-from ringrift_cluster.scheduler.training_placement import TrainingDemand, outsizes, training_rooms
+from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_selection import Allocation, Demand, demand_of, placeholder_job
+from ringrift_cluster.scheduler.queue_order import QueueHeads
+from ringrift_cluster.scheduler.training_placement import ReservationDemand, outsizes, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.work import PlaceWork
 from statemachine.indexes.work import WorkClass
@@ -39,16 +39,17 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of placements in one pass.
 MAX_PLACEMENTS = 128
-#: A work item that has waited for `LONG_MS` moves to the head of its queue in about one of every `TURNS` passes.
-LONG_MS, TURNS = 1_800_000, 5
+#: A work item that has waited for `STARVATION_THRESHOLD_MS` moves to the head of its queue in about one of every
+#: `AGING_PERIOD` passes.
+STARVATION_THRESHOLD_MS, AGING_PERIOD = 1_800_000, 5
 #: Maximum number of pending items examined in one pass. It is split so that one long queue cannot use all of it.
 MAX_EXAMINED = 4_096
 #: Maximum number of items deferred while searching for an item whose board size suits the free GPU.
-MAX_PASSED = 16
+MAX_DEFERRED = 16
 #: Maximum number of blocked items that one pass tracks, and maximum number of reservations that it attempts for them.
 MAX_BLOCKED, MAX_RESERVATIONS = 256, 16
 
@@ -59,19 +60,19 @@ def place_work(state: State) -> list[Command]:
     This runs on the consensus thread, so its cost must not grow with the queue length. It examines a bounded prefix of
     each queue, tries each unsatisfiable demand once, and re-evaluates only the nodes that have changed.
     """
-    return next_pass(state).commands
+    return plan_pass(state).commands
 
 
-def next_pass(state: State, *, everywhere: bool = False) -> Pass:
+def plan_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
     """Compute one scheduling pass without applying it. The caller must check that the cluster is not paused.
 
     `everywhere` removes the limit on the number of nodes that are re-evaluated, which is slow in a large cluster.
     """
-    plan = Pass(state, everywhere=everywhere)
+    plan = SchedulingPass(state, everywhere=everywhere)
     groups = list(state.index.groups())
-    scan_limits = shares([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
-    queues = [_Class(plan, *group, limit).in_order() for group, limit in zip(groups, scan_limits, strict=True)]
-    heads = Turns(plan.balance)
+    scan_limits = split_budget([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
+    queues = [_QueueScan(plan, *group, limit).in_order() for group, limit in zip(groups, scan_limits, strict=True)]
+    heads = QueueHeads(plan.balance)
 
     def advance(queue_index: int) -> None:
         """Add a queue's next runnable item, if any, to the queue heads."""
@@ -81,10 +82,10 @@ def next_pass(state: State, *, everywhere: bool = False) -> Pass:
 
     for queue_index in range(len(queues)):
         advance(queue_index)
-    while len(plan.commands) < MAX_PLACEMENTS and (candidate := _next_turn(plan, heads)) is not None:
+    while len(plan.commands) < MAX_PLACEMENTS and (candidate := _next_candidate(plan, heads)) is not None:
         queue_index, item, allocation = candidate
         if allocation is not None and plan.reserve_before(item):
-            allocation = plan.best_room(item)
+            allocation = plan.best_allocation(item)
         if allocation is not None:
             plan.balance.add(plan.give(item, allocation))
         else:
@@ -93,31 +94,31 @@ def next_pass(state: State, *, everywhere: bool = False) -> Pass:
     return plan
 
 
-class _Turn(NamedTuple):
+class _Candidate(NamedTuple):
     """The item at the head of a queue and its best allocation, which is None if the item cannot be placed now."""
 
     number: int
     row: Work
-    room: NodeRoom | None
+    room: Allocation | None
 
 
-def _next_turn(plan: Pass, heads: Turns) -> _Turn | None:
+def _next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _Candidate | None:
     """Remove and return the next item to place, or None if the pass is finished.
 
     If the free GPU is a poor match for the board size of the most urgent item, prefer an equally urgent item that the
     GPU suits.
     """
 
-    def take() -> _Turn | None:
+    def take() -> _Candidate | None:
         head = heads.take()
-        return _Turn(*head, plan.best_room(head[1]) if plan.could_run(head[1]) else None) if head else None
+        return _Candidate(*head, plan.best_allocation(head[1]) if plan.is_runnable(head[1]) else None) if head else None
 
-    deferred: list[_Turn] = []
+    deferred: list[_Candidate] = []
     candidate = take()
-    while candidate is not None and plan.leaves(candidate.row, candidate.room):
+    while candidate is not None and plan.should_defer(candidate.row, candidate.room):
         deferred.append(candidate)
         candidate = take()
-        if candidate is None or len(deferred) > MAX_PASSED or not plan.as_urgent(candidate.row, deferred[0].row):
+        if candidate is None or len(deferred) > MAX_DEFERRED or not plan.may_overtake(candidate.row, deferred[0].row):
             # There is no better match. Use the most urgent item, so that the GPU does not stay idle.
             candidate, *deferred = [*deferred, candidate] if candidate else deferred
             break
@@ -126,19 +127,19 @@ def _next_turn(plan: Pass, heads: Turns) -> _Turn | None:
     return candidate
 
 
-class Pass:
+class SchedulingPass:
     """The working state and the decisions of one scheduling pass."""
 
     def __init__(self, state: State, *, everywhere: bool) -> None:
         self.state = state
         self.commands: list[Command] = []
         #: The allocation of each item, in assignment order. If jobs must finish first, the allocation is a reservation.
-        self.given: dict[str, NodeRoom] = {}
-        nodes = nodes_of(state)
+        self.given: dict[str, Allocation] = {}
+        nodes = node_cache_for(state)
         nodes.refresh(state, everywhere=everywhere)
         self.balance = nodes.balance(state)
-        self._rooms = nodes.for_work
-        self._reservable = nodes.for_trainings
+        self._offers = nodes.for_work
+        self._reservable = nodes.for_reservations
         #: The items that did not fit on any node, most urgent first.
         self._blocked: list[Work] = []
         self._attempts = 0
@@ -147,24 +148,24 @@ class Pass:
         self.unmet: set[Demand] = set()
         # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
         # pass.
-        self.old_first = seed_of(str(state.cluster.fence)) % TURNS == 0
+        self.is_aging_pass = seed_for_work(str(state.cluster.fence)) % AGING_PERIOD == 0
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
-        self.old_large_first = state.now_ms // LONG_MS % TURNS == TURNS - 1
-        self.unserved = cache(partial(availability.unserved, state))
-        reservations = training_rooms(state, nodes.for_trainings, self.balance)
-        self.has_room = {training.work for training, _ in reservations}
+        self.is_large_aging_period = state.now_ms // STARVATION_THRESHOLD_MS % AGING_PERIOD == AGING_PERIOD - 1
+        self.unserved = cache(partial(availability.is_unavailable, state))
+        reservations = reserve_training(state, nodes.for_reservations, self.balance)
+        self.reserved_training = {training.work for training, _ in reservations}
         for training, allocation in reservations:
             # If jobs must finish first, the resources that they free are not assigned to other items.
             self.give(training, allocation)
 
-    def could_run(self, item: Work) -> bool:
+    def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
         return item_obstacle(item, self.state.now_ms, self.state.work.get, self._running) is None
 
     def needs_gpu(self, item: Work) -> bool:
         return self.state.needs_of(item.spec).gpus > 0
 
-    def leaves(self, item: Work, allocation: NodeRoom | None) -> bool:
+    def should_defer(self, item: Work, allocation: Allocation | None) -> bool:
         """Return whether a work item should leave its GPU to an item with a better-matching board size.
 
         An item accepts any GPU if it is on the critical path, or if no job of its work type and config is running.
@@ -173,7 +174,7 @@ class Pass:
             return False
         return self.balance.place(item).first >= Awaited.TRAINING
 
-    def as_urgent(self, item: Work, other: Work) -> bool:
+    def may_overtake(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
         kind, place = item.spec.work_type, self.balance.place
         over_share = self.balance.configs[True, kind].is_over(item.spec.config)
@@ -182,14 +183,14 @@ class Pass:
     def _running(self, work_type: str, config: str) -> int:
         return self._live[work_type, config]
 
-    def best_room(self, item: Work, unmet: set[Demand] | None = None) -> NodeRoom | None:
+    def best_allocation(self, item: Work, unmet: set[Demand] | None = None) -> Allocation | None:
         """Return the best allocation for a work item.
 
         If there is none, add the item's demand to `unmet`, which defaults to `self.unmet`.
         """
         spec, unmet = item.spec, self.unmet if unmet is None else unmet
         demand = demand_of(self.state, spec.work_type, spec.config, self.state.needs_of(spec), spec.template)
-        allocation = self._rooms.best(self.state, demand, item) if demand not in unmet else None
+        allocation = self._offers.best(self.state, demand, item) if demand not in unmet else None
         if allocation is None:
             unmet.add(demand)
         return allocation
@@ -215,7 +216,7 @@ class Pass:
     def _reserve(self, item: Work) -> None:
         """Reserve resources for a work item, unless no node could run it even when idle."""
         state, spec = self.state, item.spec
-        if self._attempts >= MAX_RESERVATIONS or not self.could_run(item):
+        if self._attempts >= MAX_RESERVATIONS or not self.is_runnable(item):
             return
         if spec.work_type in EXCLUSIVE_TYPES:
             others = (state.work[name].spec for name in self.given)
@@ -223,16 +224,16 @@ class Pass:
                 return
         self._attempts += 1
         for node in dict.fromkeys(allocation.peer.peer for allocation in self.given.values()):
-            self._reservable.plan(node, self._rooms.jobs(node))
-        lacked = lacked_of(state, spec.template, spec.config)
-        demand = TrainingDemand(spec.work_type, state.needs_of(spec), waits=True, lacked=lacked, preempts=False)
+            self._reservable.plan(node, self._offers.jobs(node))
+        lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+        demand = ReservationDemand(spec.work_type, state.needs_of(spec), waits=True, lacked=lacked, preempts=False)
         if (allocation := self._reservable.best(state, demand, item)) is not None:
             self.give(item, allocation)
 
-    def give(self, item: Work, allocation: NodeRoom) -> Job:
+    def give(self, item: Work, allocation: Allocation) -> Job:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
         job = placeholder_job(self.state, item, allocation.peer.peer, allocation.gpus)
-        self._rooms.plan(job.peer, [*self._rooms.jobs(job.peer), job])
+        self._offers.plan(job.peer, [*self._offers.jobs(job.peer), job])
         self.given[item.work] = allocation
         if not allocation.jobs:
             self._live[item.spec.work_type, item.spec.config] += 1
@@ -244,10 +245,10 @@ class Pass:
         return job
 
 
-class _Class:
+class _QueueScan:
     """A scan of a bounded number of pending work items in one (work type, config) queue."""
 
-    def __init__(self, plan: Pass, work_type: str, config: str, group: WorkClass, limit: int) -> None:
+    def __init__(self, plan: SchedulingPass, work_type: str, config: str, group: WorkClass, limit: int) -> None:
         self._pass = plan
         self._queue = group.queue
         self._most = limit
@@ -263,8 +264,8 @@ class _Class:
     def in_order(self) -> Iterator[Work]:
         """Return the runnable items in the order in which they should be placed."""
         items, state = self._runnable(islice(self._queue, self._most)), self._pass.state
-        large_first = self._pass.old_large_first and len(self._demands) > 1
-        if not (self._pass.old_first or large_first) or (head := next(items, None)) is None:
+        large_first = self._pass.is_large_aging_period and len(self._demands) > 1
+        if not (self._pass.is_aging_pass or large_first) or (head := next(items, None)) is None:
             return items
         # Aging never moves an item ahead of one that blocks a gating decision or the next model.
         if awaited(state, head) <= Awaited.MODEL:
@@ -272,9 +273,15 @@ class _Class:
         # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
         unmet: set[Demand] = set()
         aged_item = next((item for item in self._aged() if outsizes(state, item, head)), None) if large_first else None
-        if aged_item is None and self._pass.old_first:
-            aged_item = next((item for item in self._aged() if self._pass.best_room(item, unmet) is not None), None)
-            if aged_item is not None and outsizes(state, head, aged_item) and self._pass.best_room(head, unmet) is None:
+        if aged_item is None and self._pass.is_aging_pass:
+            aged_item = next(
+                (item for item in self._aged() if self._pass.best_allocation(item, unmet) is not None), None
+            )
+            if (
+                aged_item is not None
+                and outsizes(state, head, aged_item)
+                and self._pass.best_allocation(head, unmet) is None
+            ):
                 aged_item = None
         if aged_item is None or aged_item is head:
             return chain((head,), items)
@@ -287,7 +294,7 @@ class _Class:
         # Scan from the end of the queue, where the items with the lowest priority are.
         keys = islice(reversed(self._queue), self._most)
         # Filter by age first, because that check is cheapest and few items are old.
-        starving = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= LONG_MS]
+        starving = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= STARVATION_THRESHOLD_MS]
         return self._runnable(sorted(starving, key=itemgetter(1)))
 
     def _runnable(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
@@ -298,16 +305,16 @@ class _Class:
             item = state.work[name]
             spec = item.spec
             if (
-                name in plan.has_room
+                name in plan.reserved_training
                 or not spec.template
                 or self._demands.get((spec.template, spec.needs)) in plan.unmet
             ):
                 continue
-            if plan.could_run(item) and not input_obstacle(item, plan.unserved):
+            if plan.is_runnable(item) and not input_obstacle(item, plan.unserved):
                 yield item
 
 
-def shares(sizes: Sequence[int], budget: int) -> list[int]:
+def split_budget(sizes: Sequence[int], budget: int) -> list[int]:
     """Split a budget among queues. Small queues get all they need, and large queues get equal parts of at least 1."""
     limits = [0] * len(sizes)
     smallest_first = sorted(range(len(sizes)), key=sizes.__getitem__)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.scheduler.node_cache import nodes_of
-from ringrift_cluster.scheduler.training_placement import overdue, training_rooms
+from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.training_placement import overdue, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Desired
@@ -16,12 +16,12 @@ def preempt_selfplay(state: State) -> list[Command]:
     queues = (group.queue for work_type, _, group in state.index.groups() if work_type in WHOLE_GPU_TYPES)
     if not any(overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
         return []
-    nodes = nodes_of(state)
+    nodes = node_cache_for(state)
     nodes.refresh(state)
     balance = nodes.balance(state)
     return [
         StopJob(job=job.job, fence=job.fence, reason=f"preempted by {item.work}, which has waited too long"[:256])
-        for item, allocation in training_rooms(state, nodes.for_trainings, balance)
+        for item, allocation in reserve_training(state, nodes.for_reservations, balance)
         if overdue(state, item)
         for job in allocation.jobs
         if job.desired is Desired.RUN

@@ -9,49 +9,49 @@ from __future__ import annotations
 import math
 from heapq import heapify, heappop, heappush
 
-from ringrift_cluster.scheduler.critical_path import Awaited, verdict_goes_on
-from ringrift_cluster.scheduler.fair_share import Balance, Claims, Urgency
+from ringrift_cluster.scheduler.critical_path import Awaited, gating_work_expected
+from ringrift_cluster.scheduler.fair_share import Balance, ShareTracker, Urgency
 from statemachine.schema.work import Work
 
 #: A sort key: critical path rank, over share, negated priority, blocked result, weighted usage, age and queue index.
 _Rank = tuple[Awaited, bool, int, Awaited, float, int, int]
 
 
-class Turns:
+class QueueHeads:
     """The work item at the head of each queue, by queue index."""
 
     def __init__(self, balance: Balance) -> None:
         self._balance = balance
-        self._lines: dict[tuple[bool, str], _Line] = {}
+        self._lines: dict[tuple[bool, str], _WorkTypeHeads] = {}
         #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
         #: resources.
-        self._kept = verdict_goes_on(balance.state)
+        self._hold_for_gating = gating_work_expected(balance.state)
 
     def add(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
         key = on_gpu, item.spec.work_type
         heads = self._lines.get(key)
         if heads is None:
-            heads = self._lines[key] = _Line(self._balance.configs[key])
+            heads = self._lines[key] = _WorkTypeHeads(self._balance.configs[key])
         heads.add(queue_index, item, self._balance.place(item))
 
     def take(self) -> tuple[int, Work] | None:
         """Remove and return the queue index and work item of the most urgent queue head."""
-        best: tuple[tuple[float, ...], _Line] | None = None
+        best: tuple[tuple[float, ...], _WorkTypeHeads] | None = None
         for (on_gpu, _), heads in self._lines.items():
             if heads.rows:
                 urgency = self._balance.urgency(heads.first(), on_gpu=on_gpu)
                 if best is None or urgency < best[0]:
                     best = urgency, heads
-        if best is None or (self._kept and best[0][0] >= Awaited.TRAINING):
+        if best is None or (self._hold_for_gating and best[0][0] >= Awaited.TRAINING):
             return None
         return best[1].take()
 
 
-class _Line:
+class _WorkTypeHeads:
     """The queue heads of one work type, on either GPUs or CPU slots."""
 
-    def __init__(self, claims: Claims) -> None:
+    def __init__(self, claims: ShareTracker) -> None:
         self.rows: dict[int, Work] = {}
         self._places: dict[int, Urgency] = {}
         self._claims = claims
@@ -83,7 +83,7 @@ class _Line:
         config = item.spec.config
         over_share = claims.is_over(config)
         if over_share:
-            self._until = min(self._until, claims.over_until(config))
+            self._until = min(self._until, claims.recovery_level(config))
         return (
             urgency.first,
             over_share,

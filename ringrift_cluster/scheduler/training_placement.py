@@ -19,7 +19,7 @@ from typing import NamedTuple
 from ringrift_cluster.scheduler.critical_path import Awaited, awaited
 from ringrift_cluster.scheduler.fair_share import Balance
 from ringrift_cluster.scheduler.gpu_performance import gpu_powers
-from ringrift_cluster.scheduler.node_selection import NodeOffer, NodeRoom, Rooms, placeholder_job
+from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, placeholder_job
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -34,15 +34,15 @@ from statemachine.work.eligibility import (
     placeable_gpus,
     placement_obstacle,
 )
-from statemachine.work.project_versions import lacked_of
+from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of pending training items examined per config to find a runnable item.
-LOOKED = 1_000
+MAX_EXAMINED = 1_000
 #: The work type that can be preempted by training jobs.
-PREEMPTED = "selfplay"
+PREEMPTIBLE_WORK_TYPE = "selfplay"
 
 
-class TrainingDemand(NamedTuple):
+class ReservationDemand(NamedTuple):
     """A reservation's requirements on a node, and whether a training job still waits for a stronger GPU."""
 
     work_type: str
@@ -54,18 +54,23 @@ class TrainingDemand(NamedTuple):
     preempts: bool = True
 
 
-def training_rooms(state: State, offers: Rooms[TrainingDemand], balance: Balance) -> list[tuple[Work, NodeRoom]]:
+def reserve_training(
+    state: State, offers: OfferCache[ReservationDemand], balance: Balance
+) -> list[tuple[Work, Allocation]]:
     """Return the first runnable training item of each config with its allocation, within the fair share of training."""
-    reservations: list[tuple[Work, NodeRoom]] = []
-    unserved = cache(partial(availability.unserved, state))
+    reservations: list[tuple[Work, Allocation]] = []
+    unserved = cache(partial(availability.is_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, _, group in state.index.groups():
         if work_type not in WHOLE_GPU_TYPES:
             continue
         # The first item may be blocked for another reason, and must not block the items behind it.
-        for _, _, name in islice(group.queue, LOOKED):
+        for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
-            needs, missing_programs = state.needs_of(item.spec), lacked_of(state, item.spec.template, item.spec.config)
+            needs, missing_programs = (
+                state.needs_of(item.spec),
+                programs_missing_on_nodes(state, item.spec.template, item.spec.config),
+            )
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
             if balance.is_over(work_type, on_gpu=needs.gpus > 0) and awaited(state, item) is not Awaited.MODEL:
@@ -74,7 +79,7 @@ def training_rooms(state: State, offers: Rooms[TrainingDemand], balance: Balance
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waits = not overdue(state, item) and state.timing.yield_after_ms > 0
-            allocation = offers.best(state, TrainingDemand(work_type, needs, waits, missing_programs), item)
+            allocation = offers.best(state, ReservationDemand(work_type, needs, waits, missing_programs), item)
             if allocation is None:
                 unmet.add((needs, missing_programs))
                 continue
@@ -107,7 +112,9 @@ def outsizes(state: State, large: Work, small: Work) -> bool:
     return a.gpus > b.gpus or (more_vram and not needs_whole_gpu(small.spec.work_type, b))
 
 
-def look_for_training(state: State, demand: TrainingDemand, peer: Peer, node_jobs: Sequence[Job]) -> NodeOffer | None:
+def reservation_offer(
+    state: State, demand: ReservationDemand, peer: Peer, node_jobs: Sequence[Job]
+) -> NodeOffer | None:
     """Return a node's best GPUs and the jobs that must finish first, or None if the item would still not fit."""
     # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
     is_displaceable = _is_preemptible if demand.preempts else lambda job: bool(job.job)
@@ -121,7 +128,12 @@ def look_for_training(state: State, demand: TrainingDemand, peer: Peer, node_job
 
 
 def _waiting_offer(
-    state: State, demand: TrainingDemand, peer: Peer, node_jobs: Sequence[Job], displaceable: list[Job], free: list[str]
+    state: State,
+    demand: ReservationDemand,
+    peer: Peer,
+    node_jobs: Sequence[Job],
+    displaceable: list[Job],
+    free: list[str],
 ) -> NodeOffer | None:
     """Choose the jobs that a large work item waits for, oldest first. Return None if it need not wait for any job.
 
@@ -169,7 +181,12 @@ def _uses(job: Job, resource: str) -> bool:
 
 
 def _preempting_offer(
-    state: State, demand: TrainingDemand, peer: Peer, node_jobs: Sequence[Job], preemptible: list[Job], free: list[str]
+    state: State,
+    demand: ReservationDemand,
+    peer: Peer,
+    node_jobs: Sequence[Job],
+    preemptible: list[Job],
+    free: list[str],
 ) -> NodeOffer | None:
     """Choose the strongest of the `free` GPUs for a training job, and the self-play jobs that must finish first."""
     work_type, needs, waits, limits = demand.work_type, demand.needs, demand.waits, state.limits
@@ -202,4 +219,4 @@ def _preempting_offer(
 
 
 def _is_preemptible(job: Job) -> bool:
-    return job.work_type == PREEMPTED and not job.claim
+    return job.work_type == PREEMPTIBLE_WORK_TYPE and not job.claim

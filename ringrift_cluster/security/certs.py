@@ -30,7 +30,7 @@ _VOTER, _NODE = "urn:ringrift:voter:", "urn:ringrift:node:"
 #: Certificates are backdated so that a machine whose clock is slightly behind accepts them.
 BACKDATED = dt.timedelta(minutes=10)
 #: Hosts included in every certificate, so that it is valid for requests from the node's own machine.
-LOCAL = ("localhost", "127.0.0.1", "::1")
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class CertificateError(Exception):
@@ -91,15 +91,16 @@ def _authority_builder(
     )
 
 
-def for_browsers(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> bytes:
+def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> bytes:
     """Return a name-constrained copy of the CA certificate (PEM) that is valid only for `hosts`.
 
     A browser that imports this certificate trusts node certificates for these hosts, but not for any other site.
     """
-    issuer, signer = authority_of(authority)
+    issuer, signer = load_authority(authority)
     days = (issuer.not_valid_after_utc - now).days
-    # A name type without constraints is unrestricted, so `LOCAL` ensures that both DNS names and IPs are listed.
-    allowed = [_subtree(host) for host in dict.fromkeys((*hosts, *LOCAL))]
+    # A name type without constraints is unrestricted, so `LOOPBACK_HOSTS` ensures that both DNS names and IPs are
+    # listed.
+    allowed = [_subtree(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
     cert = (
         _authority_builder(issuer.subject, signer, now, days)
         .add_extension(x509.NameConstraints(permitted_subtrees=allowed, excluded_subtrees=None), critical=True)
@@ -110,7 +111,7 @@ def for_browsers(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> 
 
 
 def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[str]:
-    """Return the hosts that a certificate from `for_browsers` does not list. Raises CertificateError.
+    """Return the hosts that a certificate from `make_browser_authority` does not list. Raises CertificateError.
 
     If any name in a certificate is not permitted, browsers reject it for all of its names (RFC 5280, 4.2.1.10).
     """
@@ -128,10 +129,10 @@ def _subtree(host: str) -> x509.GeneralName:
 
 def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], now: dt.datetime, days: int) -> KeyPair:
     """Generate a key and issue a certificate for a node. Raises CertificateError."""
-    issuer, signer = authority_of(authority)
+    issuer, signer = load_authority(authority)
     key = ec.generate_private_key(ec.SECP256R1())
     uri = (_VOTER if voter else _NODE) + quote(node_id, safe="")
-    names = [x509.UniformResourceIdentifier(uri), *(_host(h) for h in dict.fromkeys((*hosts, *LOCAL)))]
+    names = [x509.UniformResourceIdentifier(uri), *(_host(h) for h in dict.fromkeys((*hosts, *LOOPBACK_HOSTS)))]
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id[:64])])
     cert = (
         _builder(subject, issuer.subject, key, now, days)
@@ -147,7 +148,7 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
     return _pair(cert, key)
 
 
-def authority_of(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def load_authority(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Load a CA's certificate and key. Raises CertificateError if the certificate is not a CA's or the key differs."""
     issuer, signer = _load(pair.cert), _load_key(pair.key)
     if not _is_authority(issuer):
@@ -187,7 +188,7 @@ def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
     )
 
 
-def why_invalid(cert: bytes, authorities: bytes, now: dt.datetime) -> str:
+def certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) -> str:
     """Return why nodes that trust `authorities` would reject the first certificate in `cert`, or an empty string.
 
     The certificate must be signed by a trusted CA or by another certificate in the same file. Raises CertificateError.
@@ -286,7 +287,7 @@ def _pair(cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> KeyPair:
     )
 
 
-_BLOCK = re.compile(rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+_CRL_BLOCK = re.compile(rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 
 
 class RevocationReason(StrEnum):
@@ -329,7 +330,7 @@ class Revocations:
         """Return whether the certificate is revoked."""
         return (certificate.issuer, certificate.serial) in self.certificates
 
-    def falls_behind(self, before: Revocations) -> bool:
+    def is_older_than(self, before: Revocations) -> bool:
         """Return whether the CRL of a CA that is still trusted is missing, or older than in `before`."""
         return any(key in self.trusted and self.numbers.get(key, -1) < number for key, number in before.numbers.items())
 
@@ -342,18 +343,18 @@ def read_revocations(text: bytes, authorities: bytes) -> Revocations:
     trusted = x509.load_pem_x509_certificates(authorities)
     certificates: set[tuple[str, str]] = set()
     numbers: dict[bytes, int] = {}
-    blocks = _BLOCK.findall(text)
+    blocks = _CRL_BLOCK.findall(text)
     if not blocks:
         raise CertificateError("the file does not contain a certificate revocation list")
     for block in blocks:
         try:
             crl = x509.load_pem_x509_crl(block)
-            signer = next((authority for authority in trusted if _list_signed_by(crl, authority)), None)
+            signer = next((authority for authority in trusted if _crl_signed_by(crl, authority)), None)
             if signer is None:
                 continue
             certificates.update((crl.issuer.rfc4514_string(), f"{entry.serial_number:x}") for entry in crl)
             key = signer.fingerprint(hashes.SHA256())
-            numbers[key] = max(numbers.get(key, 0), _number(crl))
+            numbers[key] = max(numbers.get(key, 0), _crl_number(crl))
         except ValueError as error:
             raise CertificateError(f"the file contains a corrupt certificate revocation list ({error})") from error
     fingerprints = frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted)
@@ -370,7 +371,7 @@ def revoke(
     authority: KeyPair, before: bytes | None, serials: Collection[int], reason: RevocationReason, now: dt.datetime
 ) -> bytes:
     """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `serials`. Raises CertificateError."""
-    issuer, signer = authority_of(authority)
+    issuer, signer = load_authority(authority)
     entries: dict[int, x509.RevokedCertificate] = {}
     number = 0
     if before is not None:
@@ -378,9 +379,9 @@ def revoke(
             previous_crl = x509.load_pem_x509_crl(before)
         except ValueError as error:
             raise CertificateError("the file does not contain a certificate revocation list") from error
-        if not _list_signed_by(previous_crl, issuer):
+        if not _crl_signed_by(previous_crl, issuer):
             raise CertificateError("the revocation list was not signed by this CA")
-        number = _number(previous_crl)
+        number = _crl_number(previous_crl)
         entries = {entry.serial_number: entry for entry in previous_crl}
     for serial in serials:
         if serial not in entries:
@@ -409,11 +410,11 @@ def serials(text: bytes) -> frozenset[int]:
         raise CertificateError("the file does not contain a certificate revocation list") from error
 
 
-def _list_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
+def _crl_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
     key = signer.public_key()
     return crl.issuer == signer.subject and crl.is_signature_valid(key)  # type: ignore[arg-type]
 
 
-def _number(crl: x509.CertificateRevocationList) -> int:
+def _crl_number(crl: x509.CertificateRevocationList) -> int:
     numbers = [e.value.crl_number for e in crl.extensions if isinstance(e.value, x509.CRLNumber)]
     return numbers[0] if numbers else 0

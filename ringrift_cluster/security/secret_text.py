@@ -39,14 +39,14 @@ def clean_token(text: str) -> str:
 PREFIX = "rrt_"
 
 
-def fresh_secret() -> str:
+def generate_secret() -> str:
     """Generate a secret with 256 random bits."""
     import secrets
 
     return PREFIX + secrets.token_urlsafe(32)
 
 
-def hash_of(secret: str) -> str:
+def hash_secret(secret: str) -> str:
     import hashlib
 
     return hashlib.sha256(secret.encode()).hexdigest()

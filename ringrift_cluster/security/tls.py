@@ -22,22 +22,22 @@ from typing import Any
 
 import anyio
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.security import certs
 from ringrift_cluster.security.certs import (
     CertificateError,
     CertificateInfo,
+    certificate_problem,
     format_hint,
     identity,
     read_certificate,
-    why_invalid,
 )
 from ringrift_cluster.security.trust import revocation_list_path
 
 log = logging.getLogger("ringrift.tls")
 
 #: Interval at which the files are checked for changes.
-CHECK_S = 2.0
+RELOAD_INTERVAL_S = 2.0
 #: Number of days before a certificate expires at which warnings start.
 WARNING_DAYS = 21
 
@@ -56,7 +56,7 @@ class TlsFiles:
 
 
 @dataclass(slots=True)
-class _Current:
+class _SharedRevocations:
     """A mutable reference to the current revocations, shared by all TLS contexts of a node."""
 
     revocations: certs.Revocations
@@ -101,11 +101,11 @@ class _RevokedError(ConnectionError, anyio.BrokenResourceError):
     """An error that asyncio, blocking clients and httpx all treat as a broken connection."""
 
 
-class _Object(_RevocationCheck, ssl.SSLObject):
+class _CheckedSSLObject(_RevocationCheck, ssl.SSLObject):
     """An SSLObject with revocation checks, used by asyncio."""
 
 
-class _Socket(_RevocationCheck, ssl.SSLSocket):
+class _CheckedSSLSocket(_RevocationCheck, ssl.SSLSocket):
     """An SSLSocket with revocation checks, used by blocking clients. `recv` is covered because it calls `read`."""
 
     def send(self, *args: Any) -> int:
@@ -114,12 +114,12 @@ class _Socket(_RevocationCheck, ssl.SSLSocket):
 
 
 class _Context(ssl.SSLContext):
-    sslobject_class = _Object
-    sslsocket_class = _Socket
-    current: _Current
+    sslobject_class = _CheckedSSLObject
+    sslsocket_class = _CheckedSSLSocket
+    current: _SharedRevocations
 
     @classmethod
-    def made(cls, protocol: int, current: _Current) -> _Context:
+    def made(cls, protocol: int, current: _SharedRevocations) -> _Context:
         context = cls(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.current = current
@@ -135,7 +135,7 @@ def peer_identity(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool
 
 def client_context(ca: Path) -> ssl.SSLContext:
     """Create a TLS context for HTTP clients of the cluster. The revocation list is read once. Raises TlsError."""
-    return _client(ca, _Current(_read_revocations(ca)))
+    return _client(ca, _SharedRevocations(_read_revocations(ca)))
 
 
 class ReloadedContext(ssl.SSLContext):
@@ -162,7 +162,7 @@ class Tls:
     def __init__(self, files: TlsFiles) -> None:
         """Load the TLS files. Raises TlsError."""
         self.files = files
-        self._current = _Current(_read_revocations(files.ca))
+        self._current = _SharedRevocations(_read_revocations(files.ca))
         self.http_client = ReloadedContext.over(_client(files.ca, self._current))
         self.http_server: ReloadedContext | None = None
         self.facts: CertificateInfo | None = None
@@ -170,20 +170,20 @@ class Tls:
         self._seen = self._signature()
         self._refused = self._seen
         #: The current problem with the TLS files, or empty.
-        self._trouble = ""
+        self._problem = ""
         if files.cert is not None:
             self._links = self._make_links()
-            self.facts = self._read_facts()
+            self.facts = self._read_certificate_info()
             self.http_server = ReloadedContext.over(self._make_server())
-            self._warn_if_late()
-        self._trouble = self._own_complaint()
+            self._warn_if_expiring()
+        self._problem = self._revocation_problem()
 
     @property
     def complaint(self) -> str:
         """A message about a problem with the TLS files or an upcoming certificate expiry, or an empty string."""
-        if self._trouble or self.facts is None:
-            return self._trouble
-        return end_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC))
+        if self._problem or self.facts is None:
+            return self._problem
+        return expiry_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC))
 
     # The consensus thread uses the next two contexts, so they are replaced together atomically.
 
@@ -208,7 +208,7 @@ class Tls:
     async def watch(self) -> None:
         """Reload the files whenever they change, until cancelled."""
         while True:
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(RELOAD_INTERVAL_S)
             if await asyncio.to_thread(self._signature) != self._seen:
                 self.refresh()
 
@@ -218,18 +218,18 @@ class Tls:
         try:
             # Build all contexts before replacing any, so that no context has a mismatched certificate and key.
             revocations = _read_revocations(self.files.ca)
-            if revocations.falls_behind(self._current.revocations):
+            if revocations.is_older_than(self._current.revocations):
                 raise TlsError(f"{revocation_list_path(self.files.ca)} is missing or older than the list in use")
             client = _client(self.files.ca, self._current)
             if self.files.cert is not None:
-                links, certificate, server = self._make_links(), self._read_facts(), self._make_server()
+                links, certificate, server = self._make_links(), self._read_certificate_info(), self._make_server()
             else:
                 links, certificate, server = None, None, None
         except TlsError as error:
-            self._trouble = f"{error}; the previously loaded files remain in use"
+            self._problem = f"{error}; the previously loaded files remain in use"
             if signature != self._refused:
                 self._refused = signature
-                log.error("event=tls_not_renewed detail=%s", self._trouble)
+                log.error("event=tls_not_renewed detail=%s", self._problem)
             return
         self.http_client.now = client
         if self.http_server is not None and server is not None:
@@ -237,9 +237,9 @@ class Tls:
         self._links, self.facts = links, certificate
         # Open connections check the new revocations at their next read or write.
         self._current.revocations = revocations
-        self._seen, self._trouble = signature, self._own_complaint()
+        self._seen, self._problem = signature, self._revocation_problem()
         log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
-        self._warn_if_late()
+        self._warn_if_expiring()
 
     def _signature(self) -> tuple[tuple[int, int, int], ...]:
         file_stats = []
@@ -258,7 +258,7 @@ class Tls:
         client.check_hostname = False
         for context in (server, client):
             context.verify_mode = ssl.CERT_REQUIRED
-            _trust(context, self.files.ca)
+            _load_ca(context, self.files.ca)
             self._load(context)
         return server, client
 
@@ -280,18 +280,21 @@ class Tls:
                 f"{cert} and {key} are not a matching certificate and key ({error.reason or error})"
             ) from error
         except OSError as error:
-            raise TlsError(f"{cert} or {key} cannot be read ({trouble_with(key or cert, error)})") from error
+            raise TlsError(f"{cert} or {key} cannot be read ({diagnose_error(key or cert, error)})") from error
 
-    def _read_facts(self) -> CertificateInfo:
+    def _read_certificate_info(self) -> CertificateInfo:
         """Read this node's certificate and verify that other nodes will accept it. Raises TlsError."""
         cert = self.files.cert
         assert cert is not None
         now = dt.datetime.now(dt.UTC)
         try:
             text = cert.read_bytes()
-            certificate, problem = read_certificate(text, now), why_invalid(text, self.files.ca.read_bytes(), now)
+            certificate, problem = (
+                read_certificate(text, now),
+                certificate_problem(text, self.files.ca.read_bytes(), now),
+            )
         except OSError as error:
-            file_error = trouble_with(cert, error)
+            file_error = diagnose_error(cert, error)
             raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
         except CertificateError as error:
             raise TlsError(f"{cert}: {error}") from error
@@ -305,17 +308,17 @@ class Tls:
             raise TlsError(f"{cert} is for a different node or role than the certificate in use ({previous.node_id})")
         return certificate
 
-    def _own_complaint(self) -> str:
+    def _revocation_problem(self) -> str:
         """Return a non-fatal problem with the loaded files that replacing them would fix, or an empty string."""
         cert = self.files.cert
         if self._current.revocations.foreign:
-            return _foreign_list(self.files.ca)
+            return _untrusted_crl_message(self.files.ca)
         if self.facts is None or not self._current.revocations.has(self.facts):
             return ""
         return f"the certificate {cert} is revoked, so other nodes reject it; renew it (ringrift-node certs renew)"
 
-    def _warn_if_late(self) -> None:
-        if self.facts is not None and end_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC)):
+    def _warn_if_expiring(self) -> None:
+        if self.facts is not None and expiry_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC)):
             log.warning(
                 'event=tls_ends_soon cert=%s days=%d detail="renew it with ringrift-node certs renew"',
                 self.files.cert,
@@ -323,7 +326,7 @@ class Tls:
             )
 
 
-def end_warning(cert: Path | None, facts: CertificateInfo, now: dt.datetime) -> str:
+def expiry_warning(cert: Path | None, facts: CertificateInfo, now: dt.datetime) -> str:
     """Return a warning if the certificate expires within 21 days and is in the last third of its validity period."""
     valid_from, expires_at = map(dt.datetime.fromisoformat, (facts.not_before, facts.not_after))
     if expires_at - now >= min(dt.timedelta(days=WARNING_DAYS), (expires_at - valid_from) / 3):
@@ -334,16 +337,16 @@ def end_warning(cert: Path | None, facts: CertificateInfo, now: dt.datetime) -> 
     )
 
 
-def _foreign_list(ca: Path) -> str:
+def _untrusted_crl_message(ca: Path) -> str:
     return (
         f"{revocation_list_path(ca)} contains no revocation list signed by a CA in {ca}, so no certificate is treated"
         " as revoked; remove the file, or replace it with a list signed by such a CA"
     )
 
 
-def _client(ca: Path, current: _Current) -> ssl.SSLContext:
+def _client(ca: Path, current: _SharedRevocations) -> ssl.SSLContext:
     context = _Context.made(ssl.PROTOCOL_TLS_CLIENT, current)
-    _trust(context, ca)
+    _load_ca(context, ca)
     return context
 
 
@@ -358,25 +361,25 @@ def _read_revocations(ca: Path) -> certs.Revocations:
             return certs.no_revocations(authorities)
         revocations = certs.read_revocations(text, authorities)
         if revocations.foreign:
-            log.warning("event=tls_list_foreign detail=%s", _foreign_list(ca))
+            log.warning("event=tls_list_foreign detail=%s", _untrusted_crl_message(ca))
         return revocations
     except OSError as error:
-        file_error = trouble_with(path, error)
+        file_error = diagnose_error(path, error)
         raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
     except CertificateError as error:
         raise TlsError(f"{path}: {error}") from error
     except ValueError as error:
-        raise _no_authority(ca) from error
+        raise _missing_ca_error(ca) from error
 
 
-def _no_authority(ca: Path) -> TlsError:
+def _missing_ca_error(ca: Path) -> TlsError:
     return TlsError(f"{ca} does not contain a PEM CA certificate{format_hint(ca.read_bytes())}")
 
 
-def _trust(context: ssl.SSLContext, ca: Path) -> None:
+def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
     try:
         context.load_verify_locations(cafile=ca)
     except ssl.SSLError as error:
-        raise _no_authority(ca) from error
+        raise _missing_ca_error(ca) from error
     except OSError as error:
-        raise TlsError(f"{ca} cannot be read ({trouble_with(ca, error)})") from error
+        raise TlsError(f"{ca} cannot be read ({diagnose_error(ca, error)})") from error

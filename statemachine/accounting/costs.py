@@ -15,10 +15,10 @@ from statemachine.schema.models import Cost
 from statemachine.state import State
 
 #: Upper bound that keeps a sum within the wire format's integer range, whatever prices are configured.
-MOST = 2**62
+MAX_TOTAL = 2**62
 
 
-def price_of(state: State, peer: str) -> int | None:
+def hourly_price(state: State, peer: str) -> int | None:
     """Return a machine's hourly price in cents, or None if the price is unknown."""
     rental, machine = state.rentals.machines.get(peer), state.machines().get(peer)
     if rental is not None:
@@ -28,7 +28,7 @@ def price_of(state: State, peer: str) -> int | None:
     return machine.rented.cents if machine.rented is not None else machine.cents
 
 
-def of_job(state: State, job: Job, since_ms: int = 0) -> Cost:
+def job_cost(state: State, job: Job, since_ms: int = 0) -> Cost:
     """Return the machine time and cost of a job from `since_ms` until the job finished, or until now if it is running.
 
     As in `usage`, lost jobs are not counted.
@@ -37,7 +37,7 @@ def of_job(state: State, job: Job, since_ms: int = 0) -> Cost:
         return Cost()
     ran_ms = (job.finished_at_ms or state.now_ms) - max(job.granted_at_ms, since_ms)
     machine_ms = usage.cost_ms(job, job.granted_at_ms + max(ran_ms, 0))
-    cents, peer = price_of(state, job.peer), state.peers.get(job.peer)
+    cents, peer = hourly_price(state, job.peer), state.peers.get(job.peer)
     if cents is None or peer is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)
     if gpus := len(peer.facts.gpus):
@@ -52,4 +52,4 @@ def total(costs: Iterable[Cost]) -> Cost:
         machine_ms += cost.machine_ms
         cent_ms += cost.cent_ms
         unpriced_ms += cost.unpriced_ms
-    return Cost(min(machine_ms, MOST), min(cent_ms, MOST), min(unpriced_ms, MOST))
+    return Cost(min(machine_ms, MAX_TOTAL), min(cent_ms, MAX_TOTAL), min(unpriced_ms, MAX_TOTAL))

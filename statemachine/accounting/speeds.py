@@ -32,23 +32,23 @@ MAX_JOBS = 5
 #: Maximum number of rows in a bounded table. A new row then evicts the least recently written row.
 MAX_ROWS = 4_096
 #: The first job of a config on a device plays `games_per_job` divided by this, so that its speed is measured quickly.
-FIRST_PART = 8
+FIRST_JOB_DIVISOR = 8
 #: A job lasts at least `job_ms` divided by this, however many configs are waiting, because starting a job takes time.
-LEAST_PART = 4
+MIN_DURATION_DIVISOR = 4
 #: Number of games for a job whose config has no settings.
-GAMES = 50
+DEFAULT_GAMES = 50
 HOUR_MS = 3_600_000
 
 
-def params_of(work: Work, job: Job) -> Params:
+def job_params(work: Work, job: Job) -> Params:
     """Return the item's parameters, with `games` set to the number chosen for this job."""
     params = work.spec.params
     return {**params, "games": str(job.games)} if job.games else params
 
 
-def settled(work: Work, job: Job) -> Work:
+def with_job_params(work: Work, job: Job) -> Work:
     """Return the work item with the parameters that this job runs it with."""
-    params = params_of(work, job)
+    params = job_params(work, job)
     return work if params is work.spec.params else replace(work, spec=replace(work.spec, params=params))
 
 
@@ -60,7 +60,7 @@ def sharers(txn: Txn, peer: str, gpus: tuple[str, ...], job: str = "") -> int:
     return 1 + sum(not set(gpus).isdisjoint(job_gpus) for job_gpus in other_jobs_gpus)
 
 
-def device_of(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> str:
+def job_device(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> str:
     """Return the device that a job runs on: the name of its first GPU, `cpu`, or the worker that claimed the job."""
     if claim:
         return f"worker {peer}"
@@ -79,7 +79,7 @@ def games_for(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | Unset
         return UNSET
     config = txn.state.config(spec.config)
     if config is None:
-        return GAMES
+        return DEFAULT_GAMES
     selfplay = config.selfplay
     if not selfplay.job_ms:
         return selfplay.games_per_job
@@ -87,7 +87,9 @@ def games_for(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | Unset
         txn.speeds.get(speed_key(spec.work_type, spec.config, device, n)) for n in (sharers, 1)
     )
     speed = median(shared_speed) or median(exclusive_speed) // sharers
-    games = speed * _job_ms(txn, spec, selfplay.job_ms) // HOUR_MS if speed else selfplay.games_per_job // FIRST_PART
+    games = (
+        speed * _job_ms(txn, spec, selfplay.job_ms) // HOUR_MS if speed else selfplay.games_per_job // FIRST_JOB_DIVISOR
+    )
     # Playing more games than the next training job needs would delay that job.
     return max(min(games, config.training.games_between), 1)
 
@@ -96,7 +98,7 @@ def _job_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> int:
     """Return the target job duration, shortened if there are more configs than jobs so that each config runs soon."""
     configs = txn.state.index.classes[spec.work_type]
     jobs = 1 + sum(group.live for group in configs.values())
-    return max(full_duration_ms * min(jobs, len(configs)) // len(configs), full_duration_ms // LEAST_PART)
+    return max(full_duration_ms * min(jobs, len(configs)) // len(configs), full_duration_ms // MIN_DURATION_DIVISOR)
 
 
 def record(txn: Txn, job: Job, games: int) -> None:
@@ -107,18 +109,18 @@ def record(txn: Txn, job: Job, games: int) -> None:
     sharer_count = job.sharers or 1
     if txn.cluster.feature_level < LEVEL or sharers(txn, job.peer, job.gpus, job.job) != sharer_count:
         return
-    device = device_of(txn.state, job.peer, job.gpus, job.claim)
+    device = job_device(txn.state, job.peer, job.gpus, job.claim)
     key = speed_key(job.work_type, job.config, device, sharer_count)
     speed = games * HOUR_MS // duration_ms
     row = txn.speeds.get(key)
     if row is None:
-        make_room(txn.speeds)
+        evict_oldest_if_full(txn.speeds)
         txn.speeds.put(key, Speed(job.work_type, job.config, device, sharer_count, (speed,), txn.now_ms))
     else:
         txn.speeds.change(key, games_per_hour=(*row.games_per_hour, speed)[-MAX_JOBS:], at_ms=txn.now_ms)
 
 
-def make_room(table: TableWrites[Any]) -> None:
+def evict_oldest_if_full(table: TableWrites[Any]) -> None:
     """Delete the least recently written row if the table is full."""
     if len(table) >= MAX_ROWS:
         table.delete(min(table.rows, key=lambda key: (table.rows[key].at_ms, key)))

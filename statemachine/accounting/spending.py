@@ -12,31 +12,33 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from statemachine.accounting import costs, speeds
-from statemachine.accounting.usage import totals_of
+from statemachine.accounting.usage import config_totals
 from statemachine.schema.figures import Spent
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
 LEVEL = 3
 #: The relative speed of the fastest device, in thousandths.
-WHOLE = 1_000
+FULL_SPEED = 1_000
 
 
-def teaches(state: State, job: Job) -> bool:
+def is_pipeline_job(state: State, job: Job) -> bool:
     """Return whether a job is part of its config's pipeline: it produces games or models, or plays a gating match."""
     return job.work_type != "evaluation" or state.work[job.work].spec.gauntlet in state.gauntlets
 
 
 def of_job(state: State, job: Job) -> Spent:
     """Return a job's spending until it finished, or until now if it is running."""
-    if not teaches(state, job):
+    if not is_pipeline_job(state, job):
         return Spent()
-    cost = costs.of_job(state, job)
-    device = speeds.device_of(state, job.peer, job.gpus, job.claim)
-    return Spent(cost.machine_ms * speed_of(state, state.index.game_of(job.config), device) // WHOLE, cost.cent_ms)
+    cost = costs.job_cost(state, job)
+    device = speeds.job_device(state, job.peer, job.gpus, job.claim)
+    return Spent(
+        cost.machine_ms * relative_speed(state, state.index.game_of(job.config), device) // FULL_SPEED, cost.cent_ms
+    )
 
 
-def until_now(state: State, configs: Collection[str]) -> dict[str, Spent]:
+def current_spending(state: State, configs: Collection[str]) -> dict[str, Spent]:
     """Return the current spending of each config, including its running jobs."""
     rows = ((key, state.totals.get(key)) for key in configs)
     spending = {key: (row.spent if row is not None else None) or Spent() for key, row in rows}
@@ -52,14 +54,14 @@ def added(spent: Spent, increment: Spent) -> Spent:
     return Spent(spent.machine_ms + increment.machine_ms, spent.cent_ms + increment.cent_ms)
 
 
-def speed_of(state: State, game: str, device: str) -> int:
+def relative_speed(state: State, game: str, device: str) -> int:
     """Return a device's speed for a game in thousandths of the top speed. Unmeasured devices count as fastest."""
     speed_by_device: dict[str, int] = {}
     for row in state.index.speeds.get(game, {}).values():
         if row.work_type == "selfplay":
             speed_by_device[row.device] = max(speed_by_device.get(row.device, 0), speeds.median(row) * row.sharers)
     fastest = max(speed_by_device.values(), default=0)
-    return WHOLE * speed_by_device.get(device, fastest) // fastest if fastest else WHOLE
+    return FULL_SPEED * speed_by_device.get(device, fastest) // fastest if fastest else FULL_SPEED
 
 
 def count(txn: Txn, job: Job) -> None:
@@ -68,5 +70,5 @@ def count(txn: Txn, job: Job) -> None:
     # Spending is only ever compared between configs, so from level 4 on a job without a config is not counted.
     if level < LEVEL or (level >= 4 and not job.config):
         return
-    totals, job_spending = totals_of(txn, job.config), of_job(txn.state, job)
+    totals, job_spending = config_totals(txn, job.config), of_job(txn.state, job)
     txn.totals.put(job.config, replace(totals, spent=added(totals.spent or Spent(), job_spending)))

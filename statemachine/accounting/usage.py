@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from statemachine.accounting.speeds import LEVEL, make_room
+from statemachine.accounting.speeds import LEVEL, evict_oldest_if_full
 from statemachine.schema.figures import Totals, Usage, usage_key
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
@@ -50,7 +50,7 @@ def count(txn: Txn, job: Job, games: int = 0) -> None:
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)
     if row is None:
-        make_room(txn.usage)
+        evict_oldest_if_full(txn.usage)
         txn.usage.put(key, Usage(job.work_type, job.config, on_gpu, cost, cost, games, now))
         return
     txn.usage.change(
@@ -58,5 +58,5 @@ def count(txn: Txn, job: Job, games: int = 0) -> None:
     )
 
 
-def totals_of(txn: Txn, config: str) -> Totals:
+def config_totals(txn: Txn, config: str) -> Totals:
     return txn.totals.get(config) or Totals(config)

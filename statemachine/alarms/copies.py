@@ -30,7 +30,7 @@ def _last_copies(state: State) -> Iterator[Alarm]:
         copies = last_copies.summarize(state, peer.peer, rows)
         waited_ms = state.now_ms - max(since_ms, min(row.created_at_ms for row in rows))
         if copies.obstacle or waited_ms >= COPY_MS:
-            stuck.append((costs.price_of(state, peer.peer) or 0, peer.peer, waited_ms, copies))
+            stuck.append((costs.hourly_price(state, peer.peer) or 0, peer.peer, waited_ms, copies))
     if not stuck:
         return
     _, node, waited_ms, copies = max(stuck, key=lambda entry: entry[:2])
@@ -65,7 +65,7 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     settled_ms = state.now_ms - COPY_MS
     stores = state.index.store_nodes.keys() | {holder for holder in state.index.held if holder.startswith(STORE)}
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)
-    required_copies = min(replication.wanted_copies(state, "model"), possible)
+    required_copies = min(replication.required_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
     candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, required_copies)))
     under_replicated = [model for model in candidates if model.holders and model.created_at_ms <= settled_ms]
@@ -90,8 +90,8 @@ def _models_below(state: State, holders: set[str], wanted: int) -> set[str]:
     index = state.index
     # at_least[n] holds the models with n or more copies on the holders seen so far.
     at_least = [state.models.keys() & state.artifacts.keys(), *(set[str]() for _ in range(wanted))]
-    for holder in sorted(holders & index.digests_of.keys()):
-        held = index.digests_of[holder] & at_least[0]
+    for holder in sorted(holders & index.digests_by_holder.keys()):
+        held = index.digests_by_holder[holder] & at_least[0]
         held -= {digest for digest in sorted(held & index.doubted) if holder in state.artifacts[digest].doubted}
         for count in range(wanted, 0, -1):
             at_least[count] |= at_least[count - 1] & held

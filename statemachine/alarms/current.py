@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines
-from statemachine.evaluation.gauntlets import watch_of
+from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.evaluation.validations import untested
 from statemachine.queries import champion, champions
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
-from statemachine.schema.peers import OWNED
+from statemachine.schema.peers import OWNER_HOURS_PREFIX
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
-from statemachine.work.availability import REACHABLE, unserved
+from statemachine.work.availability import REACHABLE, is_unavailable
 
 #: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
 MAX_EXPLAINED = 3
@@ -35,7 +35,7 @@ def alarms(state: State) -> tuple[Alarm, ...]:
     unavailable_champions = [
         (config, digest)
         for config, digest in state.index.champions.items()
-        if unserved(state, digest) or (digest not in state.artifacts and state.config(config) is not None)
+        if is_unavailable(state, digest) or (digest not in state.artifacts and state.config(config) is not None)
     ]
     if unavailable_champions:
         alerts.append(_unserved_champions(state, *min(unavailable_champions), len(unavailable_champions)))
@@ -64,7 +64,9 @@ def alarms(state: State) -> tuple[Alarm, ...]:
 def _not_ready(state: State) -> Iterator[Alarm]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
-    unready = [peer for peer in peers if peer.status in REACHABLE and not peer.facts.not_ready.startswith(OWNED)]
+    unready = [
+        peer for peer in peers if peer.status in REACHABLE and not peer.facts.not_ready.startswith(OWNER_HOURS_PREFIX)
+    ]
     if unready:
         first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
         if len(unready) > MAX_EXPLAINED:
@@ -114,7 +116,7 @@ def _unserved_champions(state: State, config: str, digest: str, count: int) -> A
 def _rollback_target(state: State, config: str) -> str:
     """Return the config's latest former champion whose file is available, or an empty string."""
     former = champions(state, config)[1:]
-    return next((digest for digest in former if digest in state.artifacts and not unserved(state, digest)), "")
+    return next((digest for digest in former if digest in state.artifacts and not is_unavailable(state, digest)), "")
 
 
 def _rolled_back(state: State) -> Iterator[Alarm]:
@@ -123,7 +125,7 @@ def _rolled_back(state: State) -> Iterator[Alarm]:
     for key, digest in state.index.champions.items():
         latest = (state.models[d] for _, d in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
         row = next((row for row in latest if row.promoted_at_ms), None)
-        watch = watch_of(state, row) if row is not None and row.digest != digest else None
+        watch = regression_check_for(state, row) if row is not None and row.digest != digest else None
         gauntlet = state.gauntlets.get(watch[0]) if watch else None
         if row is not None and gauntlet is not None and gauntlet.status is GauntletStatus.REJECTED:
             rollbacks.append((gauntlet.finished_at_ms, key, row.generation, gauntlet.spec.gauntlet))

@@ -15,7 +15,7 @@ from itertools import islice
 
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
-from statemachine.tallies import bins_of, sum_histograms
+from statemachine.tallies import score_histogram, sum_histograms
 
 #: Number of most recent player pairs that are compared.
 LATEST_PAIRS = 64
@@ -26,7 +26,7 @@ LATEST_AUDITS = 256
 #: Minimum expected count of a histogram bin in both samples. A smaller bin is merged with the next bin.
 MIN_EXPECTED = 5
 #: Accepted probability of flagging any healthy node as `odd` (only displayed) or `deviating` (raises an alert).
-ODD, DEVIATING = 0.05, 0.001
+ODD_P_VALUE, DEVIATING_P_VALUE = 0.05, 0.001
 
 #: The key (config, both players, number of bins), and each node's histogram of the first player's points.
 Pair = tuple[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]]
@@ -46,7 +46,7 @@ def chi_square_tail(statistic: float, freedom: int) -> float:
     return min(tail, 1.0)
 
 
-def difference(a: Sequence[int], b: Sequence[int]) -> float | None:
+def homogeneity_p_value(a: Sequence[int], b: Sequence[int]) -> float | None:
     """Return the p-value for two histograms having the same distribution, or None if there are too few results."""
     sizes, total = (sum(a), sum(b)), sum(a) + sum(b)
     if not all(sizes):
@@ -83,7 +83,7 @@ def compare(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, 
     comparisons = []
     for node, bins in nodes:
         other_bins = sum_histograms(all_bins, bins, -1)
-        p_value = difference(bins, other_bins)
+        p_value = homogeneity_p_value(bins, other_bins)
         if p_value is not None:
             comparisons.append((node, score(bins), score(other_bins), p_value))
     return tuple(comparisons)
@@ -118,7 +118,7 @@ def deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = mat
         for node, node_score, others_score, p_value in comparisons:
             # Flag only the most significant node, because an outlier also makes the other nodes appear to deviate.
             corrected = p_value * test_count if p_value == min_p_value else math.inf
-            verdict = "deviating" if corrected < DEVIATING else "odd" if corrected < ODD else "fits"
+            verdict = "deviating" if corrected < DEVIATING_P_VALUE else "odd" if corrected < ODD_P_VALUE else "fits"
             rows.append(Deviation(node, config, a, b, sum(groups[node]), node_score, others_score, p_value, verdict))
     return sorted(rows, key=lambda row: (row.verdict == "fits", row.chance, row.node_id))
 
@@ -132,14 +132,16 @@ def audits(state: State) -> Iterator[Repeated]:
         if first.result == second.result:
             verdict = "equal"
         else:
-            p_value = difference(bins_of(first.result), bins_of(second.result))
-            verdict = "different" if p_value is not None and p_value < DEVIATING else "similar"
+            p_value = homogeneity_p_value(score_histogram(first.result), score_histogram(second.result))
+            verdict = "different" if p_value is not None and p_value < DEVIATING_P_VALUE else "similar"
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
 def alarms(state: State) -> Iterator[Alarm]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
-    outliers = [row for row in deviations(latest_pairs(state), DEVIATING, MAX_COMPARED) if row.verdict == "deviating"]
+    outliers = [
+        row for row in deviations(latest_pairs(state), DEVIATING_P_VALUE, MAX_COMPARED) if row.verdict == "deviating"
+    ]
     nodes = list(dict.fromkeys(row.node_id for row in outliers))
     if outliers:
         row = outliers[0]

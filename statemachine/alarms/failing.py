@@ -15,15 +15,15 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 
 #: Number of consecutive permanently failed items that triggers the backoff. Fewer failures may be coincidence.
-IN_A_ROW = 3
-PAUSE_MS, LONGEST_PAUSE_MS = 600_000, 4_800_000
+MIN_CONSECUTIVE_FAILURES = 3
+MIN_BACKOFF_MS, MAX_BACKOFF_MS = 600_000, 4_800_000
 #: Maximum length of a quoted error message.
 MAX_REASON = 300
 #: Number of most recent failures that are examined.
-SCANNED = 1_000
+MAX_SCANNED_FAILURES = 1_000
 
 
-class Failing(Struct, frozen=True):
+class SelfplayFailures(Struct, frozen=True):
     """The self-play failures of a config since it last produced games or its settings changed."""
 
     count: int
@@ -49,25 +49,27 @@ class Failing(Struct, frozen=True):
         return f"; {self.work}: {self.reason[:MAX_REASON]}"
 
 
-def failing_selfplay(state: State, config: str) -> Failing | None:
+def failing_selfplay(state: State, config: str) -> SelfplayFailures | None:
     """Return the failures that throttle a config's self-play, or None if it is not throttled."""
     since_ms = _changed_at_ms(state, config)
-    newest = islice(reversed(state.index.failed.get(("selfplay", config), ())), SCANNED)
+    newest = islice(reversed(state.index.failed.get(("selfplay", config), ())), MAX_SCANNED_FAILURES)
     items = [state.work[name] for _, name in takewhile(lambda entry: entry[0] > since_ms, newest)]
     # Count only the items that the pipeline queued, not those that users submitted.
     failed_items = [item for item in items if item.work.startswith(f"selfplay-{config}-")]
-    if len(failed_items) < IN_A_ROW:
+    if len(failed_items) < MIN_CONSECUTIVE_FAILURES:
         return None
-    return Failing(len(failed_items), again_at_ms(failed_items[::-1]), failed_items[0].work, failed_items[0].reason)
+    return SelfplayFailures(
+        len(failed_items), next_retry_ms(failed_items[::-1]), failed_items[0].work, failed_items[0].reason
+    )
 
 
-def again_at_ms(failed: Sequence[Work]) -> int:
+def next_retry_ms(failed: Sequence[Work]) -> int:
     """Return the time of the next retry. The delay equals the duration of the failure streak, within fixed bounds.
 
     The delay therefore doubles with each retry, regardless of how many items failed concurrently.
     """
     first, last = failed[0].finished_at_ms, failed[-1].finished_at_ms
-    return last + min(max(last - first, PAUSE_MS), LONGEST_PAUSE_MS)
+    return last + min(max(last - first, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
 
 
 def _changed_at_ms(state: State, key: str) -> int:

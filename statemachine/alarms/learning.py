@@ -22,7 +22,7 @@ WORSE_IN_A_ROW = 3
 FLAT_IN_A_ROW = 5
 REJECTED_IN_A_ROW = 8
 #: A loss is flat unless it beats a constant prediction by more than 1/N, where N is this value.
-FLAT_PART = 200
+FLAT_DIVISOR = 200
 #: Training is stalled if no model was produced for this multiple of the longest interval between recent models.
 IDLE_FACTOR = 5
 #: Minimum duration of a training stall, as a multiple of `timing.alarm_after_ms`.
@@ -33,7 +33,7 @@ _DEAD = re.compile(r"([0-9]{1,9}) of ([0-9]{1,9})")
 
 def last_metrics(state: State, config: str) -> dict[str, str]:
     """Return the metrics of the training run that produced the newest model."""
-    return next(_trainings(state, config), {})
+    return next(_training_metrics(state, config), {})
 
 
 def alarms(state: State) -> Iterator[Alarm]:
@@ -52,7 +52,7 @@ def alarms(state: State) -> Iterator[Alarm]:
             "train for fewer steps, or lower `learning_rate`"
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
-    stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stuck(state, key)))]
+    stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
         text = f"{_configs(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
@@ -69,35 +69,35 @@ def _models(state: State, config: str) -> Iterator[Model]:
     return (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
 
 
-def _trainings(state: State, config: str) -> Iterator[dict[str, str]]:
+def _training_metrics(state: State, config: str) -> Iterator[dict[str, str]]:
     """Yield the metrics of a config's training runs, newest first, skipping runs whose work item has been deleted."""
     items = (state.work.get(model.work) for model in _models(state, config))
     return (item.metrics for item in items if item is not None and item.spec.work_type == "training")
 
 
 @lru_cache(8_192)
-def _number(text: str) -> int | None:
+def _parse_loss(text: str) -> int | None:
     """Parse a loss in units of 0.0001, or return None if the text is not a decimal number."""
     match = _NUMBER.fullmatch(text)
     return int(match[1]) * 10_000 + int((match[2] or "").ljust(4, "0")[:4]) if match else None
 
 
-def _beside_guess(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
+def _loss_and_baseline(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
     """Return the validation loss of a network head and the loss of a constant prediction, or None if one is missing."""
-    loss, constant_loss = (_number(metrics.get(f"{kind}_{head}_loss", "")) for kind in ("validation", "constant"))
+    loss, constant_loss = (_parse_loss(metrics.get(f"{kind}_{head}_loss", "")) for kind in ("validation", "constant"))
     return None if loss is None or constant_loss is None else (loss, constant_loss)
 
 
 def _worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
     """Return the latest value loss and constant-prediction loss as strings, if all recent training runs were worse."""
-    recent_runs = list(islice(_trainings(state, config), WORSE_IN_A_ROW))
-    pairs = [_beside_guess(metrics, "value") for metrics in recent_runs]
+    recent_runs = list(islice(_training_metrics(state, config), WORSE_IN_A_ROW))
+    pairs = [_loss_and_baseline(metrics, "value") for metrics in recent_runs]
     if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
         return None
     return recent_runs[0]["validation_value_loss"], recent_runs[0]["constant_value_loss"]
 
 
-def _stuck(state: State, config: str) -> Iterator[Reason]:
+def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
     decided_models = (model for model in _models(state, config) if model.status is not ModelStatus.CANDIDATE)
     rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
@@ -107,7 +107,7 @@ def _stuck(state: State, config: str) -> Iterator[Reason]:
             f"`ringrift-node gauntlet results --config {config}`"
         )
         yield Reason("rejected", REJECTED_IN_A_ROW, text)
-    recent_runs = list(islice(_trainings(state, config), FLAT_IN_A_ROW))
+    recent_runs = list(islice(_training_metrics(state, config), FLAT_IN_A_ROW))
     if len(recent_runs) == FLAT_IN_A_ROW and all(_is_flat(metrics) for metrics in recent_runs):
         text = (
             f"in the last {FLAT_IN_A_ROW} training runs, neither the policy nor the value loss on validation games "
@@ -132,5 +132,5 @@ def _stuck(state: State, config: str) -> Iterator[Reason]:
 
 
 def _is_flat(metrics: dict[str, str]) -> bool:
-    pairs = [_beside_guess(metrics, head) for head in ("policy", "value")]
-    return all(pair and FLAT_PART * pair[0] >= (FLAT_PART - 1) * pair[1] for pair in pairs)
+    pairs = [_loss_and_baseline(metrics, head) for head in ("policy", "value")]
+    return all(pair and FLAT_DIVISOR * pair[0] >= (FLAT_DIVISOR - 1) * pair[1] for pair in pairs)

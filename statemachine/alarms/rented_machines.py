@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rentals import left_alone, unknown
+from statemachine.nodes.rentals import suspended_machine_types, unknown
 from statemachine.query_results import Alarm
 from statemachine.state import State
 
 #: Time after which a terminating machine without jobs should be gone. An alert is raised if it still exists.
-END_MS = 3_600_000
+TERMINATION_TIMEOUT_MS = 3_600_000
 
 
 def alarms(state: State) -> Iterator[Alarm]:
@@ -27,7 +27,9 @@ def alarms(state: State) -> Iterator[Alarm]:
     ]
     # A machine that is kept for its files raises `last_copies` instead, and must not be terminated at the provider.
     overdue = [
-        (waited_ms, name) for waited_ms, name in overdue if waited_ms >= END_MS and not last_copies.on_node(state, name)
+        (waited_ms, name)
+        for waited_ms, name in overdue
+        if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.on_node(state, name)
     ]
     if overdue:
         waited_ms, name = max(overdue)
@@ -38,7 +40,7 @@ def alarms(state: State) -> Iterator[Alarm]:
         )
         advice = "; terminate such machines at the provider"
         yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
-    if machine_types := left_alone(state.rentals):
+    if machine_types := suspended_machine_types(state.rentals):
         text = (
             f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
             "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters), "

@@ -72,7 +72,7 @@ def is_protected(row: Artifact, remaining: set[str]) -> bool:
 
 def on_node(state: State, node: str) -> list[Artifact]:
     """Return the files that would be lost with a node, of every kind, in the order of their digests."""
-    digests_of, doubted = state.index.digests_of, state.index.doubted
+    digests_of, doubted = state.index.digests_by_holder, state.index.doubted
     if node not in digests_of:
         return []
     other_holders = remaining_holders(state) - {node}

@@ -62,7 +62,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
     )
     txn.emit("ArtifactRegistered", cmd.digest, type=kind, peer=cmd.holders[0])
     if kind == "games":
-        totals = usage.totals_of(txn, cmd.config)
+        totals = usage.config_totals(txn, cmd.config)
         txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.counts.get("games", 0)))
     elif kind == "model" and cmd.digest not in txn.models.rows:
         _add_model(txn, cmd)
@@ -75,7 +75,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
     imported former champion becomes the stand-in for a config without a champion, because the file of the last champion
     may be lost.
     """
-    totals = usage.totals_of(txn, cmd.config)
+    totals = usage.config_totals(txn, cmd.config)
     is_first = not txn.state.index.models.get(cmd.config)
     next_generation = totals.generations + 1
     generation = next_generation if cmd.generation is None else max(cmd.generation, 0 if is_first else next_generation)
@@ -105,7 +105,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
         txn.derivations.put(cmd.digest, replace(cmd.derivation, digest=cmd.digest))
     if cmd.kept:
         reproductions.keep(txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster"))
-    is_replaceable = is_vacant or (champion is not None and model_registry.was_first(champion))
+    is_replaceable = is_vacant or (champion is not None and model_registry.is_initial_champion(champion))
     if stands_in or (cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch):
         evidence = STAND_IN if stands_in else Evidence(kind="operator", note="champion of its previous cluster")
         model_registry.promote(txn, PromoteModel(cmd.config, cmd.digest, champion.digest if champion else "", evidence))

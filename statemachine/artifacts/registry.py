@@ -39,7 +39,9 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     if existing is not None:
         _add(txn, existing, job.peer)
     else:
-        version = project_versions.run_by(txn.state, job) if txn.cluster.feature_level >= lineage.LEVEL else ""
+        version = (
+            project_versions.job_code_version(txn.state, job) if txn.cluster.feature_level >= lineage.LEVEL else ""
+        )
         txn.artifacts.put(
             output.digest,
             Artifact(
@@ -119,7 +121,7 @@ def add_games(txn: Txn, cmd: AddGames) -> bool:
     if artifact.counts.get("games"):
         return False
     txn.artifacts.change(cmd.digest, counts={**artifact.counts, "games": cmd.games}, name=artifact.name or cmd.name)
-    totals = usage.totals_of(txn, cmd.config)
+    totals = usage.config_totals(txn, cmd.config)
     txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.games))
     return True
 
@@ -149,7 +151,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     storage = replication.storage_nodes(state)
     durable, required = (
         store_copies + sum(p.peer in storage for p in other_holders),
-        replication.wanted_copies(state, artifact.kind),
+        replication.required_copies(state, artifact.kind),
     )
     if cmd.peer in storage and durable < required:
         raise Refused(
@@ -182,13 +184,13 @@ def forget(txn: Txn, cmd: ForgetArtifact) -> bool:
     row = txn.artifacts.get(cmd.digest)
     if row is None:
         return False
-    refuse_needed(txn, row, readers=txn.state.index.readers.get(cmd.digest, 0))
+    refuse_if_needed(txn, row, readers=txn.state.index.readers.get(cmd.digest, 0))
     txn.artifacts.delete(cmd.digest)
     txn.emit("ArtifactForgotten", cmd.digest, reason=cmd.reason)
     return True
 
 
-def refuse_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
+def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
     """Refuse to delete a file that is still needed. `readers` is the number of unfinished work items that read it."""
     digest, model = row.digest, txn.models.get(row.digest)
     if model is not None and all(
@@ -241,10 +243,10 @@ def manifests(state: State, after: str, limit: int) -> tuple[list[Manifest], str
     names = sorted(state.peers.keys() | state.index.held.keys())
     start = bisect_right(names, after) if after else 0
     page = names[start : start + limit]
-    return [manifest_of(state, name) for name in page], page[-1] if start + limit < len(names) else ""
+    return [holder_manifest(state, name) for name in page], page[-1] if start + limit < len(names) else ""
 
 
-def manifest_of(state: State, name: str) -> Manifest:
+def holder_manifest(state: State, name: str) -> Manifest:
     peer = state.peers.get(name)
     held = state.index.held.get(name, {})
     shares = tuple(Share(kind, config, *counted) for (kind, config), counted in sorted(held.items()))
@@ -259,7 +261,7 @@ def manifest_of(state: State, name: str) -> Manifest:
     )
 
 
-def file_of(row: Artifact, holder: str) -> File:
+def manifest_file(row: Artifact, holder: str) -> File:
     board, _, seats = row.config.partition(".")[0].rpartition("_")
     players = seats.removesuffix("p")
     return File(

@@ -37,7 +37,9 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
                 Code.CONFLICT, f"artifact {row.digest} is playing in a running tournament; cancel the tournament first"
             )
         # The index still counts the items that are cancelled below.
-        artifact_registry.refuse_needed(txn, row, readers=state.index.readers.get(row.digest, 0) - released[row.digest])
+        artifact_registry.refuse_if_needed(
+            txn, row, readers=state.index.readers.get(row.digest, 0) - released[row.digest]
+        )
         txn.artifacts.delete(row.digest)
         txn.emit("ArtifactForgotten", row.digest, reason=cmd.reason)
         _uncount_import(txn, row)
@@ -71,6 +73,6 @@ def _uncount_import(txn: Txn, row: Artifact) -> None:
     """
     imported = row.counts.get("games", 0) if row.kind == "games" and not row.job else 0
     if imported and row.config not in txn.branches.rows:
-        totals = usage.totals_of(txn, row.config)
+        totals = usage.config_totals(txn, row.config)
         games = max(totals.games - imported, 0)
         txn.totals.put(row.config, replace(totals, games=games, games_at_training=min(totals.games_at_training, games)))

@@ -13,7 +13,7 @@ from statemachine.artifacts import last_copies
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
-from statemachine.work.availability import REACHABLE, holders_of, nodes_with_store, store_nodes_of
+from statemachine.work.availability import REACHABLE, nodes_with_store, object_store_proxies, reachable_holders
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of artifacts examined per plan, so that planning does not block the thread that applies entries.
@@ -78,7 +78,7 @@ def stores_with(row: Artifact) -> list[str]:
     return [h for h in row.holders if h.startswith(STORE) and h not in row.doubted]
 
 
-def wanted_copies(state: State, kind: str) -> int:
+def required_copies(state: State, kind: str) -> int:
     """Return how many storage nodes should hold a file of this kind. Code versions are treated like models."""
     rules = state.artifact_rules
     like_model = kind == PROJECT and kind not in rules.copies and state.cluster.feature_level >= 3
@@ -107,16 +107,16 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
     examined = 0
     for row in islice(state.artifacts.values(), skip, skip + rows):
         examined += 1
-        copies = wanted_copies(state, row.kind)
+        copies = required_copies(state, row.kind)
         holding_stores = stores_with(row)
         missing = copies - len(holding_stores) - sum(h in targets for h in row.holders if h not in row.doubted)
         missing_stores = (
             [store for store in stores if nodes_by_store[store] and store not in holding_stores] if copies else []
         )
-        endangered = evacuation.concerns(row)
+        endangered = evacuation.is_endangered(row)
         if missing <= 0 and not missing_stores and not endangered:
             continue
-        sources, store_nodes = holders_of(state, row), store_nodes_of(state, row)
+        sources, store_nodes = reachable_holders(state, row), object_store_proxies(state, row)
         if not sources and not store_nodes:
             lost.append(row.digest)
             continue
@@ -156,7 +156,7 @@ class _Evacuation:
         self._free_bytes = {peer.peer: _free_bytes(state, peer) for peer in self._targets}
         self._round = state.now_ms // (FALLBACK_FOR * state.artifact_rules.collect_ms)
 
-    def concerns(self, row: Artifact) -> bool:
+    def is_endangered(self, row: Artifact) -> bool:
         """Check whether a file would be lost with the leaving nodes."""
         return not self._leaving.isdisjoint(row.holders) and not last_copies.is_protected(row, self._remaining)
 

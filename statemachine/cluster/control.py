@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.commands import Command, Once, effect_of, kind_of
+from statemachine.commands import Command, Once, kind_of, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
 from statemachine.errors import Code, Done, Refused
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
@@ -90,7 +90,7 @@ def _changed_fields(old: str, new: str) -> str:
 
 def unknown_setting(commands: Iterable[Command]) -> str:
     """Return the error for the first setting change that this release cannot decode, or an empty string."""
-    for effect in map(effect_of, commands):
+    for effect in map(unwrap_command, commands):
         if isinstance(effect, ChangeSetting) and (effect.value or not settings_codec.is_removable(effect.name)):
             try:
                 settings_codec.decode(effect.name, effect.value)

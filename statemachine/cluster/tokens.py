@@ -102,7 +102,7 @@ def redeem(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     return _put(txn, Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join))
 
 
-def end_node_tokens(txn: Txn, peer: str, reason: str) -> None:
+def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:
     """Revoke all tokens of a node."""
     for name, token in txn.state.tokens.items():
         if token.peer == peer and not token.ended:

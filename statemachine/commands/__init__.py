@@ -58,7 +58,7 @@ class Signed(Base, frozen=True, tag="signed"):
 if TYPE_CHECKING:
     Effect = Base
 else:
-    __getattr__ = old_names.names_of(__name__)
+    __getattr__ = old_names.module_getattr(__name__)
     #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
     _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__()]
     Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
@@ -84,7 +84,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
 }
 
 
-def effect_of(command: Command) -> Effect:
+def unwrap_command(command: Command) -> Effect:
     """Return the command without its `Once` and `Signed` wrappers."""
     while isinstance(command, Once | Signed):
         command = command.command
@@ -93,7 +93,7 @@ def effect_of(command: Command) -> Effect:
 
 def level_of(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
-    return FEATURE_LEVELS.get(type(effect_of(command)), 1)
+    return FEATURE_LEVELS.get(type(unwrap_command(command)), 1)
 
 
 def kind_of(command: Command) -> str:

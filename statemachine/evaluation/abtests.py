@@ -17,11 +17,11 @@ from msgspec import Struct
 
 from statemachine.evaluation import sprt
 from statemachine.evaluation.meetings import Record
-from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.evaluation.samples import Sample, build_sample
 from statemachine.types import Format
 
 #: Elo differences are clamped to this magnitude.
-MOST_ELO = 2_000.0
+MAX_ELO_DIFFERENCE = 2_000.0
 #: Minimum number of games in a sequential test. With fewer games, the variance estimate is unreliable.
 MIN_GAMES = 40
 
@@ -45,17 +45,17 @@ class Verdict(Struct, frozen=True):
     text: str
 
 
-def sample_of_test(record: Record, name: str) -> Sample:
+def first_player_sample(record: Record, name: str) -> Sample:
     """Return the results of the named match from the perspective of the plan's first player."""
     a, b = record.spec.players
     standing = record.sums(name, a, b)
     if standing is None:
         return Sample()
-    sample = sample_of(standing.tally, standing.histogram)
+    sample = build_sample(standing.tally, standing.histogram)
     return sample if standing.a == a else sample.flipped()
 
 
-def half_interval(error: float) -> float:
+def critical_z_value(error: float) -> float:
     """Return the half-width, in standard errors, of an interval with confidence level 1 - `error`."""
     return NormalDist().inv_cdf(1 - error / 2)
 
@@ -67,16 +67,19 @@ def difference(sample: Sample, error: float) -> Difference:
     total = sample.count + 1
     mean = sum(w * share for share, w in weights) / total
     variance = sum(w * (share - mean) ** 2 for share, w in weights) / total
-    half_width = half_interval(error) * math.sqrt(variance / total + sample.doubt)
+    half_width = critical_z_value(error) * math.sqrt(variance / total + sample.doubt)
     score = sample.mean
     return Difference(
-        elo_of(score, sample), elo_of(mean - half_width, sample), elo_of(mean + half_width, sample), score
+        score_to_elo(score, sample),
+        score_to_elo(mean - half_width, sample),
+        score_to_elo(mean + half_width, sample),
+        score,
     )
 
 
-def elo_of(score: float, sample: Sample) -> float:
+def score_to_elo(score: float, sample: Sample) -> float:
     """Return the Elo difference at which `score` is the expected score, given the sample's seat distribution."""
-    low, high = -MOST_ELO, MOST_ELO
+    low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
     for _ in range(40):
         middle = (low + high) / 2
         if sample.expected(middle) < score:

@@ -11,7 +11,7 @@ from statemachine.evaluation.meetings import NOBODY, Meeting, PlanReading, Recor
 Side = str | None
 
 
-def seeded(players: tuple[str, ...]) -> list[str]:
+def bracket_order(players: tuple[str, ...]) -> list[str]:
     """Return the players in bracket order, padded with byes to a power of two."""
     order = [0]
     while len(order) < len(players):
@@ -57,7 +57,7 @@ class _Bracket:
 
 def read_single_elimination(record: Record) -> PlanReading:
     bracket = _Bracket(record)
-    sides: list[Side] = [*seeded(record.spec.players)]
+    sides: list[Side] = [*bracket_order(record.spec.players)]
     while len(sides) > 1:
         sides, _ = bracket.play(str(bracket.rounds + 1), sides, last=True)
     return bracket.reading(sides[0])
@@ -66,7 +66,7 @@ def read_single_elimination(record: Record) -> PlanReading:
 def read_double_elimination(record: Record) -> PlanReading:
     """Compute the bracket. Upper-bracket losers drop to the lower bracket, whose winner must win the final twice."""
     bracket = _Bracket(record)
-    upper, upper_losers = bracket.play("upper-1", [*seeded(record.spec.players)], last=False)
+    upper, upper_losers = bracket.play("upper-1", [*bracket_order(record.spec.players)], last=False)
     lower, upper_rounds, lower_rounds = upper_losers, 1, 0
     while len(upper) > 1:
         lower_rounds += 1

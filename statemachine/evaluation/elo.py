@@ -24,13 +24,13 @@ from itertools import combinations
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from statemachine.models.registry import model_of, promoting_test
+from statemachine.models.registry import model_of, promoting_gauntlet
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.matches import PairStanding, pair_key
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
-from statemachine.tallies import ConfigResults, added, games_of, score_of
+from statemachine.tallies import ConfigResults, added, total_games, wins_draws_losses
 from statemachine.types import MatchResult
 
 #: Elo points per unit of log strength (natural logarithm).
@@ -43,14 +43,14 @@ VIRTUAL_DRAWS = 2.0
 IMPARTIAL_GAMES = 100
 MAX_STEPS = 200
 #: Convergence threshold for the Newton step, in units of log strength.
-CLOSE = 1e-9
+CONVERGENCE_TOLERANCE = 1e-9
 #: Maximum size of a Newton step, in units of log strength (about 500 Elo).
 STEP_LIMIT = 3.0
 #: From this feature level on, the leader fits ratings in a worker thread and records the result in the state.
 RECORDED_RATING_LEVEL = 4
 
 
-def table_of(state: State, config: str) -> ConfigResults:
+def config_results(state: State, config: str) -> ConfigResults:
     """Return the pairwise results and models of a config and its branches, cached until one of those rows changes."""
     index = state.index
     game = index.game_of(config)
@@ -73,7 +73,7 @@ def promoting_games(state: State, models: Iterable[Model]) -> dict[str, MatchRes
     """Return the results of the gauntlets that promoted these models, keyed by player pair."""
     results = {}
     for model in models:
-        gauntlet = promoting_test(state, model)
+        gauntlet = promoting_gauntlet(state, model)
         if gauntlet is not None:
             opponent = gauntlet.spec.opponent
             candidate = f"{model.digest}@{opponent.partition('@')[2]}"
@@ -83,7 +83,7 @@ def promoting_games(state: State, models: Iterable[Model]) -> dict[str, MatchRes
     return results
 
 
-def impartial(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
+def without_promoting_games(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
     """Return a pair's totals without the games that promoted one of the two players, if enough other games remain.
 
     A model is promoted because those games went well, so including them overestimates its strength.
@@ -94,10 +94,10 @@ def impartial(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> P
     remainder = added(standing, games, -1)
     # Below feature level 2, a match that is voided after the verdict remains in its gauntlet's totals.
     is_consistent = all(min(t.wins_a, t.wins_b, t.draws) >= 0 for t in remainder.tally)
-    return remainder if is_consistent and games_of(remainder.tally) >= IMPARTIAL_GAMES else standing
+    return remainder if is_consistent and total_games(remainder.tally) >= IMPARTIAL_GAMES else standing
 
 
-class _Meeting(Struct, frozen=True):
+class _PairGames(Struct, frozen=True):
     """Games between players i and j: i's wins (with partial credit for draws), game count, log(seats_j / seats_i)."""
 
     i: int
@@ -109,7 +109,7 @@ class _Meeting(Struct, frozen=True):
 
 def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
     """Rate the players of one config, strongest first. If the table names no config, include branch models too."""
-    standings = [impartial(entry, table.promoting) for entry in table.standings]
+    standings = [without_promoting_games(entry, table.promoting) for entry in table.standings]
     names = sorted({n for entry in standings for n in (entry.a, entry.b)})
     indices = {name: k for k, name in enumerate(names)}
     meetings = list(_meetings(standings, indices))
@@ -118,7 +118,7 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
     rows = []
     for name, k in indices.items():
         wins, losses, draws = totals[name]
-        digest = _trained(name)
+        digest = _trained_model(name)
         entry = table.models.get(digest)
         if entry is not None and entry.config != table.config != "":
             continue
@@ -148,8 +148,8 @@ def target_reached(state: State, key: str) -> str:
     if state.cluster.feature_level >= RECORDED_RATING_LEVEL:
         elo = recorded_rating(state, key)
     else:
-        table = table_of(state, key)
-        elo = _cached_rating(champion, tuple(impartial(row, table.promoting) for row in table.standings))
+        table = config_results(state, key)
+        elo = _cached_rating(champion, tuple(without_promoting_games(row, table.promoting) for row in table.standings))
     reached = elo is not None and elo >= config.target_elo
     return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})" if reached else ""
 
@@ -172,7 +172,7 @@ def _cached_rating(model: str, standings: tuple[PairStanding, ...]) -> int | Non
 
 
 def rate(
-    n: int, meetings: Sequence[_Meeting], pinned: Mapping[int, float]
+    n: int, meetings: Sequence[_PairGames], pinned: Mapping[int, float]
 ) -> tuple[list[float], list[float], list[bool]]:
     """Return the maximum-likelihood Elo, standard error and anchored flag of each of `n` players."""
     elo = [0.0] * n
@@ -189,7 +189,7 @@ def rate(
         theta, factors = _newton(component, component_meetings, fixed)
         variance = _variances(factors)
         if centred:
-            variance = _centred(variance, factors, component)
+            variance = _variances_about_mean(variance, factors, component)
         shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(component) if centred else 0.0
         for k in component:
             elo[k] = pinned[k] if k in pinned else SCALE * theta[k] + shift
@@ -198,7 +198,7 @@ def rate(
     return elo, errors, anchored
 
 
-def most_telling(standings: Iterable[PairStanding], players: Sequence[str], games: int) -> tuple[str, str]:
+def most_informative_pair(standings: Iterable[PairStanding], players: Sequence[str], games: int) -> tuple[str, str]:
     """Return the pair of players whose next games would most reduce the total uncertainty of the ratings.
 
     `players` must be in order of promotion. Adjacent players are assumed to be about equally strong until they have
@@ -207,12 +207,12 @@ def most_telling(standings: Iterable[PairStanding], players: Sequence[str], game
     """
     indices = {name: k for k, name in enumerate(players)}
     meetings = [*_meetings((row for row in standings if row.a in indices and row.b in indices), indices)]
-    meetings += [_Meeting(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
+    meetings += [_PairGames(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
     fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices} or {0: 0.0}
     theta, factors = _newton([*indices.values()], meetings, fixed)
     free = [k for k in indices.values() if k not in fixed]
     zero = dict.fromkeys(indices.values(), 0.0)
-    columns = [zero | _solved(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero]
+    columns = [zero | _solve(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero]
 
     def gain(pair: tuple[int, int]) -> float:
         i, j = pair
@@ -231,26 +231,26 @@ def expected_score(elo: float, part: float = 0.5) -> float:
     return odds / (odds + 1 - part)
 
 
-def _meetings(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_Meeting]:
+def _meetings(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
     for standing in standings:
         i, j = indices[standing.a], indices[standing.b]
         for t in standing.tally:
             won = t.wins_a + t.draws * t.seats_a / (t.seats_a + t.seats_b)
-            yield _Meeting(i, j, won, float(t.games), math.log(t.seats_b / t.seats_a))
-        yield _Meeting(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
+            yield _PairGames(i, j, won, float(t.games), math.log(t.seats_b / t.seats_a))
+        yield _PairGames(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
 
 
 def _totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
     totals: dict[str, tuple[int, int, int]] = {}
     for row in standings:
-        won, drawn, lost = score_of(row.tally)
+        won, drawn, lost = wins_draws_losses(row.tally)
         for name, wins, losses in ((row.a, won, lost), (row.b, lost, won)):
             w, v, d = totals.get(name, (0, 0, 0))
             totals[name] = (w + wins, v + losses, d + drawn)
     return totals
 
 
-def _components(n: int, meetings: Iterable[_Meeting]) -> list[list[int]]:
+def _components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
     """Return the connected components of the graph of games, each with its players in ascending order."""
     root = list(range(n))
 
@@ -270,20 +270,20 @@ def _components(n: int, meetings: Iterable[_Meeting]) -> list[list[int]]:
 
 
 def _newton(
-    component: list[int], meetings: Sequence[_Meeting], fixed: Mapping[int, float]
+    component: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     """Return the log strengths, and the factorized information matrix of the players whose ratings are not fixed.
 
     A player with only one opponent does not affect any other rating. Most models are such leaves: they played only the
     current champion and were rejected. Leaves are rated relative to their opponents after the other players are fitted.
     """
-    leaves = _hangers(meetings, fixed)
+    leaves = _peel_leaves(meetings, fixed)
     leaf_players = {k for k, _, _ in leaves}
     core = [m for m in meetings if m.i not in leaf_players and m.j not in leaf_players]
-    theta, factors = _newton_of_core([k for k in component if k not in leaf_players], core, fixed)
+    theta, factors = _fit_core([k for k in component if k not in leaf_players], core, fixed)
     leaf_factors = []
     for k, opponent, games in reversed(leaves):
-        distance, weight = _distance(games)
+        distance, weight = _fit_strength_gap(games)
         theta[k] = theta[opponent] + distance
         leaf_factors.append((k, weight, [] if opponent in fixed else [(opponent, -1.0)]))
     return theta, [*reversed(leaf_factors), *factors]
@@ -294,7 +294,7 @@ def _newton(
 _Games = list[tuple[float, float, float]]
 
 
-def _hangers(meetings: Iterable[_Meeting], fixed: Collection[int]) -> list[tuple[int, int, _Games]]:
+def _peel_leaves(meetings: Iterable[_PairGames], fixed: Collection[int]) -> list[tuple[int, int, _Games]]:
     """Repeatedly remove players that have only one opponent, and return each with its opponent and their games."""
     opponents: dict[int, dict[int, _Games]] = {}
     for m in meetings:
@@ -311,7 +311,7 @@ def _hangers(meetings: Iterable[_Meeting], fixed: Collection[int]) -> list[tuple
     return leaves
 
 
-def _distance(games: _Games) -> tuple[float, float]:
+def _fit_strength_gap(games: _Games) -> tuple[float, float]:
     """Return a player's advantage over one opponent in log strength, and the Fisher information of that estimate."""
     won, played = sum([entry[0] for entry in games]), sum([entry[1] for entry in games])
     distance = math.log(won / (played - won))
@@ -323,13 +323,13 @@ def _distance(games: _Games) -> tuple[float, float]:
             weight += count * p * (1 - p)
         step = slope / weight
         distance += min(max(step, -STEP_LIMIT), STEP_LIMIT)
-        if abs(step) < CLOSE:
+        if abs(step) < CONVERGENCE_TOLERANCE:
             break
     return distance, weight
 
 
-def _newton_of_core(
-    players: list[int], meetings: Sequence[_Meeting], fixed: Mapping[int, float]
+def _fit_core(
+    players: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     start = sum(fixed.values()) / len(fixed)
     theta = {k: fixed.get(k, start) for k in players}
@@ -349,13 +349,13 @@ def _newton_of_core(
             if m.i in gradient and m.j in gradient:
                 for k, other in ((m.i, m.j), (m.j, m.i)):
                     information[k][other] = information[k].get(other, 0.0) - weight
-        factors = _factors(information)
-        step = _solved(factors, gradient)
+        factors = _factorize(information)
+        step = _solve(factors, gradient)
         longest = max((abs(s) for s in step.values()), default=0.0)
         scale = min(1.0, STEP_LIMIT / longest) if longest else 1.0
         for k, s in step.items():
             theta[k] += scale * s
-        if longest < CLOSE:
+        if longest < CONVERGENCE_TOLERANCE:
             break
     return theta, factors
 
@@ -364,7 +364,7 @@ def _newton_of_core(
 _Factor = tuple[int, float, list[tuple[int, float]]]
 
 
-def _factors(rows: dict[int, dict[int, float]]) -> list[_Factor]:
+def _factorize(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     """Factorize a sparse symmetric positive definite matrix by Gaussian elimination. This consumes `rows`.
 
     The row with the fewest entries is eliminated first. Most models have played only one or two champions, so there is
@@ -390,7 +390,7 @@ def _factors(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     return factors
 
 
-def _solved(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
+def _solve(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
     """Solve the factorized system for one right-hand side."""
     solution = dict(right)
     for k, _, multipliers in factors:
@@ -420,17 +420,19 @@ def _variances(factors: Sequence[_Factor]) -> dict[int, float]:
     return {k: row[k] for k, row in inverse.items()}
 
 
-def _centred(variances: Mapping[int, float], factors: Sequence[_Factor], component: Sequence[int]) -> dict[int, float]:
+def _variances_about_mean(
+    variances: Mapping[int, float], factors: Sequence[_Factor], component: Sequence[int]
+) -> dict[int, float]:
     """Convert variances relative to the fixed player into variances relative to the component's mean.
 
     For covariance matrix C, the result is C[k, k] - 2 mean(C[k]) + mean(C), regardless of which player was fixed.
     """
-    covariance_with_mean = _solved(factors, dict.fromkeys(variances, 1 / len(component)))
+    covariance_with_mean = _solve(factors, dict.fromkeys(variances, 1 / len(component)))
     mean_variance = sum(covariance_with_mean.values()) / len(component)
     return {k: variances.get(k, 0.0) - 2 * covariance_with_mean.get(k, 0.0) + mean_variance for k in component}
 
 
-def _trained(participant: str) -> str:
+def _trained_model(participant: str) -> str:
     """Return the digest of a participant's model, or "" for a baseline or for heuristic weights."""
     return "" if participant.endswith(f"@{HEURISTIC}") else model_of(participant)
 
@@ -440,7 +442,9 @@ def models_among(ranks: Iterable[Ranking]) -> list[Ranking]:
 
     A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
     """
-    by_model = {_trained(row.participant): row for row in sorted(ranks, key=lambda row: (row.anchored, row.games))}
+    by_model = {
+        _trained_model(row.participant): row for row in sorted(ranks, key=lambda row: (row.anchored, row.games))
+    }
     return [row for digest, row in by_model.items() if digest]
 
 

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
-from statemachine.models.registry import model_of, note_failed_test, promoting_test, reject_candidate
+from statemachine.models.registry import model_of, note_failed_test, promoting_gauntlet, reject_candidate
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
 from statemachine.state import State, Txn
-from statemachine.tallies import flipped, games_of, score_of, sum_histograms, sum_tallies
+from statemachine.tallies import flipped, sum_histograms, sum_tallies, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
@@ -73,7 +73,7 @@ def count_match(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool
         )
         gauntlet = replace(gauntlet, tally=tally, histogram=histogram)
     else:
-        games = gauntlet.baseline_games.get(candidate_result.b, 0) + sign * games_of(candidate_result.tally)
+        games = gauntlet.baseline_games.get(candidate_result.b, 0) + sign * total_games(candidate_result.tally)
         gauntlet = replace(gauntlet, baseline_games={**gauntlet.baseline_games, candidate_result.b: games})
     txn.gauntlets.put(name, gauntlet)
     return True
@@ -88,7 +88,7 @@ def conclude(txn: Txn, cmd: ConcludeGauntlet) -> str:
         return verdict
     if gauntlet.status is not GauntletStatus.RUNNING:
         raise Refused(Code.ILLEGAL_TRANSITION, f"gauntlet {cmd.gauntlet!r} is already {gauntlet.status}")
-    games = games_of(gauntlet.tally)
+    games = total_games(gauntlet.tally)
     if verdict not in UNDECIDED:
         if cmd.evidence.games != games or cmd.evidence.groups != sum(gauntlet.histogram):
             raise Refused(
@@ -111,20 +111,20 @@ def conclude(txn: Txn, cmd: ConcludeGauntlet) -> str:
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
     elif model_of(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):
-        _judge(txn, gauntlet, verdict, cmd.evidence)
+        _apply_verdict(txn, gauntlet, verdict, cmd.evidence)
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
 
 
-def _judge(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evidence) -> None:
+def _apply_verdict(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evidence) -> None:
     """Apply the verdict of a gauntlet against the champion to the candidate model."""
-    spec, games = gauntlet.spec, games_of(gauntlet.tally)
+    spec, games = gauntlet.spec, total_games(gauntlet.tally)
     if verdict is GauntletStatus.ABANDONED:
         note_failed_test(txn, spec.candidate, evidence.note)
     elif verdict is GauntletStatus.REJECTED:
         config = txn.state.config(spec.config)
         if config is None or games >= config.gate.floor_games:
-            won, drawn, lost = score_of(gauntlet.tally)
+            won, drawn, lost = wins_draws_losses(gauntlet.tally)
             score = stored_texts.CANDIDATE_SCORE.render(
                 txn, won=won, drawn=drawn, lost=lost, games=games, opponent=spec.opponent[:12]
             )
@@ -141,7 +141,7 @@ def resume(txn: Txn, cmd: ResumeGauntlet) -> bool:
             Code.ILLEGAL_TRANSITION,
             f"gauntlet {cmd.gauntlet!r} is {gauntlet.status}; only an inconclusive gauntlet can be resumed",
         )
-    games = games_of(gauntlet.tally)
+    games = total_games(gauntlet.tally)
     if cmd.cap_games <= games:
         raise Refused(
             Code.INVALID,
@@ -153,12 +153,12 @@ def resume(txn: Txn, cmd: ResumeGauntlet) -> bool:
     return True
 
 
-def watch_of(state: State, champion: Model) -> tuple[str, str] | None:
+def regression_check_for(state: State, champion: Model) -> tuple[str, str] | None:
     """Return the name of a champion's regression-check gauntlet and the previous champion's participant name.
 
     Return None if the champion was not promoted by a gauntlet.
     """
-    gauntlet = promoting_test(state, champion)
+    gauntlet = promoting_gauntlet(state, champion)
     if gauntlet is None:
         return None
     previous = gauntlet.spec.opponent

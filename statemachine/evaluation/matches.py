@@ -14,7 +14,7 @@ from statemachine.models.registry import model_of
 from statemachine.schema.artifacts import HEURISTIC, Artifact
 from statemachine.schema.matches import InPlan, Match, PairStanding, pair_key
 from statemachine.state import Txn
-from statemachine.tallies import added, games_of, score_of
+from statemachine.tallies import added, total_games, wins_draws_losses
 from statemachine.types import MatchResult
 
 
@@ -47,12 +47,12 @@ def add_match(
 
 def check_match(txn: Txn, config: str, result: MatchResult) -> None:
     """Refuse a result with no games, identical players, an inconsistent histogram, or a model of another config."""
-    games = games_of(result.tally)
+    games = total_games(result.tally)
     if games == 0:
         raise Refused(Code.INVALID, f"invalid result for {result.a[:20]} against {result.b[:20]}: no games were played")
     if result.a == result.b:
         raise Refused(Code.INVALID, f"{result.a[:20]} cannot play a rated match against itself")
-    won, drawn, _ = score_of(result.tally)
+    won, drawn, _ = wins_draws_losses(result.tally)
     points = 2 * won + drawn
     groups = sum(result.histogram)
     half_points = sum(h * n for h, n in enumerate(result.histogram))
@@ -69,7 +69,7 @@ def check_match(txn: Txn, config: str, result: MatchResult) -> None:
 def check_participant(txn: Txn, config: str, participant: str) -> None:
     """Refuse a participant whose model is unknown or belongs to another config."""
     digest = model_of(participant)
-    model = txn.models.get(digest) or _weights(txn, digest) if digest else None
+    model = txn.models.get(digest) or _heuristic_weights(txn, digest) if digest else None
     if digest and model is None:
         raise Refused(Code.NOT_FOUND, f"participant {participant[:20]} refers to a model that is not registered")
     game_of = txn.state.index.game_of
@@ -80,7 +80,7 @@ def check_participant(txn: Txn, config: str, participant: str) -> None:
         )
 
 
-def _weights(txn: Txn, digest: str) -> Artifact | None:
+def _heuristic_weights(txn: Txn, digest: str) -> Artifact | None:
     """Return the artifact with this digest if it contains heuristic weights."""
     artifact = txn.artifacts.get(digest) if txn.cluster.feature_level >= 3 else None
     return artifact if artifact is not None and artifact.kind == HEURISTIC else None

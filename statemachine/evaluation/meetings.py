@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.plans import Plan
-from statemachine.tallies import games_of, score_of
+from statemachine.tallies import total_games, wins_draws_losses
 from statemachine.types import Format
 
 #: The totals of a plan's recorded matches, keyed by the match name and the two player names in sorted order.
@@ -81,7 +81,7 @@ class PlanReading(Struct, frozen=True):
     winner: str = ""
 
 
-def only_first(table: Iterable[Line]) -> str:
+def sole_leader(table: Iterable[Line]) -> str:
     """Return the sole player in first place, or "" if first place is shared."""
     leaders = [line.player for line in table if line.place == 1]
     return leaders[0] if len(leaders) == 1 else ""
@@ -136,14 +136,14 @@ class Record:
     def has_games(self, name: str, a: str, b: str) -> bool:
         """Return whether a match has all its required games. This is faster than calling `meeting`."""
         standing = self.sums(name, a, b)
-        return standing is not None and games_of(standing.tally) >= self.spec.games
+        return standing is not None and total_games(standing.tally) >= self.spec.games
 
     def score(self, name: str, a: str, b: str) -> tuple[int, int, int]:
         """Return the numbers of wins for `a`, draws, and wins for `b` in the named match."""
         standing = self.sums(name, a, b)
         if standing is None:
             return 0, 0, 0
-        score = score_of(standing.tally)
+        score = wins_draws_losses(standing.tally)
         return score if a == standing.a else score[::-1]
 
     def table(self, meetings: Iterable[Meeting], reached: Mapping[str, int] | None = None) -> tuple[Line, ...]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 Pair = tuple[str, str]
 
 
-def renewed(pairs: Sequence[Pair], have_played: Callable[[str, str], bool]) -> list[Pair]:
+def minimize_rematches(pairs: Sequence[Pair], have_played: Callable[[str, str], bool]) -> list[Pair]:
     """Return the pairs with opponents reassigned to minimize the number of rematches."""
     players = [player for pair in pairs for player in pair]
     matching = _Matching(players, have_played)

@@ -19,14 +19,14 @@ from statemachine.evaluation.meetings import Record
 from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
 from statemachine.state import Txn
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Format, MatchResult
 
 #: The A/B test formats, which have exactly two players.
 TESTS = frozenset({Format.SEQUENTIAL, Format.FIXED})
 #: The evaluation parameter that identifies the match within a plan.
 MEETING = "meeting"
-ENDS = frozenset(PlanStatus) - {PlanStatus.RUNNING}
+FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
 #: Maximum number of forfeits stored for one plan.
 MAX_FORFEITS = 512
 
@@ -53,14 +53,14 @@ def start(txn: Txn, cmd: StartPlan) -> dict[str, object]:
     return {"plan": cmd.plan, "status": PlanStatus.RUNNING}
 
 
-def _running(txn: Txn, name: str) -> Plan:
+def _require_running(txn: Txn, name: str) -> Plan:
     plan = txn.plans.require(name)
     if plan.status is not PlanStatus.RUNNING:
         raise Refused(Code.ILLEGAL_TRANSITION, f"plan {name!r} is already {plan.status}")
     return plan
 
 
-def _check(txn: Txn, plan: Plan, meeting: str, result: MatchResult) -> bool:
+def _validate_result(txn: Txn, plan: Plan, meeting: str, result: MatchResult) -> bool:
     """Refuse a result that is inconsistent with the plan. Return False if the match is already finished.
 
     A finished match must not change, because later pairings depend on its outcome.
@@ -93,7 +93,12 @@ def counted(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
     """
     plan = txn.plans.get(spec.gauntlet)
     meeting = spec.params.get(MEETING, "")
-    if plan is None or plan.status is not PlanStatus.RUNNING or not meeting or not _check(txn, plan, meeting, result):
+    if (
+        plan is None
+        or plan.status is not PlanStatus.RUNNING
+        or not meeting
+        or not _validate_result(txn, plan, meeting, result)
+    ):
         return UNSET
     return InPlan(spec.gauntlet, meeting)
 
@@ -102,8 +107,8 @@ def record(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:
-        _running(txn, cmd.plan)
-        if not _check(txn, plan, cmd.meeting, cmd.result):
+        _require_running(txn, cmd.plan)
+        if not _validate_result(txn, plan, cmd.meeting, cmd.result):
             raise Refused(Code.ILLEGAL_TRANSITION, f"match {cmd.meeting} of plan {cmd.plan!r} has already finished")
     in_plan = InPlan(cmd.plan, cmd.meeting)
     return matches.add_match(txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan)
@@ -111,7 +116,7 @@ def record(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
 
 def forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     """Record that a match cannot be played. Return False if the forfeit is already recorded."""
-    plan = _running(txn, cmd.plan)
+    plan = _require_running(txn, cmd.plan)
     if cmd.player and cmd.player not in plan.spec.players:
         raise Refused(Code.INVALID, f"{cmd.player[:20]} is not a player in plan {cmd.plan!r}")
     if any((f.player, f.player or f.meeting) == (cmd.player, cmd.player or cmd.meeting) for f in plan.forfeits):
@@ -127,16 +132,16 @@ def forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
 
 def end(txn: Txn, cmd: EndPlan) -> str:
     """Finish a plan and keep its recorded results."""
-    if cmd.status not in ENDS:
+    if cmd.status not in FINAL_STATUSES:
         raise Refused(
             Code.INVALID, f"invalid final plan status {cmd.status!r}; expected completed, cancelled or abandoned"
         )
     status = PlanStatus(cmd.status)
     if txn.plans.require(cmd.plan).status is status:
         return status
-    _running(txn, cmd.plan)
+    _require_running(txn, cmd.plan)
     standings = txn.state.index.meetings.get(cmd.plan, {}).values()
-    games = sum(games_of(standing.tally) for standing in standings)
+    games = sum(total_games(standing.tally) for standing in standings)
     if status is PlanStatus.COMPLETED and games != cmd.games:
         raise Refused(
             Code.EVIDENCE,

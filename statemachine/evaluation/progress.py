@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from statemachine.evaluation import brackets, rounds
-from statemachine.evaluation.abtests import judge, sample_of_test
+from statemachine.evaluation.abtests import first_player_sample, judge
 from statemachine.evaluation.meetings import Meeting, PlanReading, Record, Results
 from statemachine.evaluation.plans import TESTS
 from statemachine.schema.plans import Plan
@@ -25,7 +25,7 @@ _READ: Mapping[Format, Callable[[Record], PlanReading]] = {
 }
 
 
-def results_of(state: State, plan: str) -> Results:
+def plan_results(state: State, plan: str) -> Results:
     """Return the totals of a plan's recorded matches."""
     return state.index.meetings.get(plan, {})
 
@@ -51,7 +51,7 @@ def _read_test(record: Record) -> PlanReading:
     if meeting.note:
         # The match was forfeited.
         return PlanReading((meeting,), record.table((meeting,)), over=True, winner=meeting.winner)
-    verdict = judge(record, sample_of_test(record, TEST), meeting.games)
+    verdict = judge(record, first_player_sample(record, TEST), meeting.games)
     missing = 0 if verdict.over else meeting.missing
     meeting = replace(meeting, over=verdict.over, winner=verdict.winner, missing=missing, note=verdict.text)
     return PlanReading((meeting,), record.table((meeting,)), verdict.over, verdict.winner)

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 
-from statemachine.evaluation.meetings import NOBODY, Line, Meeting, PlanReading, Record, only_first
-from statemachine.evaluation.pairing import Pair, renewed
+from statemachine.evaluation.meetings import NOBODY, Line, Meeting, PlanReading, Record, sole_leader
+from statemachine.evaluation.pairing import Pair, minimize_rematches
 
 
 def round_robin(players: tuple[str, ...]) -> Iterator[tuple[str, int, str, str]]:
@@ -47,7 +47,7 @@ def read_round_robin(record: Record) -> PlanReading:
     meetings = tuple(record.meeting(*pairing) for pairing in round_robin(record.spec.players))
     table = record.table(meetings)
     over = all(meeting.over for meeting in meetings)
-    return PlanReading(meetings, table, over, only_first(table) if over else "")
+    return PlanReading(meetings, table, over, sole_leader(table) if over else "")
 
 
 def swiss_rounds(players: int) -> int:
@@ -61,21 +61,21 @@ def read_swiss(record: Record) -> PlanReading:
     rounds = min(record.spec.rounds or swiss_rounds(len(players)), len(players) - 1 + len(players) % 2)
     meetings: list[Meeting] = []
     for number in range(1, rounds + 1):
-        pairs = _draw(record, number, meetings)
+        pairs = _pair_round(record, number, meetings)
         meetings += [record.meeting(f"{number}.{table}", number, a, b) for table, (a, b) in enumerate(pairs, 1)]
         if not all(meeting.over for meeting in meetings[-len(pairs) :]):
             return PlanReading(tuple(meetings), record.table(meetings), over=False)
     table = record.table(meetings)
-    return PlanReading(tuple(meetings), table, over=True, winner=only_first(table))
+    return PlanReading(tuple(meetings), table, over=True, winner=sole_leader(table))
 
 
-def _draw(record: Record, number: int, previous_meetings: list[Meeting]) -> list[Pair]:
+def _pair_round(record: Record, number: int, previous_meetings: list[Meeting]) -> list[Pair]:
     """Return the pairings for round `number`, avoiding rematches where possible."""
     pair_counts = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
     pairs = _pair(record.table(previous_meetings), pair_counts)
     if not any(pair_counts[frozenset(pair)] for pair in pairs):
         return pairs
-    improved_pairs = renewed(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
+    improved_pairs = minimize_rematches(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
     replaced_matches = (
         (f"{number}.{table}", *pair) for table, pair in enumerate(pairs, 1) if pair not in improved_pairs
     )
@@ -109,11 +109,11 @@ def _pair(table: tuple[Line, ...], pair_counts: Counter[frozenset[str | None]]) 
     pairs += zip(remaining[::2], remaining[1::2], strict=True)
     for place, (a, b) in enumerate(pairs):
         if pair_counts[frozenset((a, b))]:
-            _change_partners(pairs, place, pair_counts)
+            _swap_opponents(pairs, place, pair_counts)
     return [*pairs, (bye_player, NOBODY)] if bye_player else pairs
 
 
-def _change_partners(pairs: list[Pair], place: int, pair_counts: Counter[frozenset[str | None]]) -> None:
+def _swap_opponents(pairs: list[Pair], place: int, pair_counts: Counter[frozenset[str | None]]) -> None:
     """Resolve a rematch by swapping opponents with the nearest pair for which the swap causes no rematch, if any."""
     a, b = pairs[place]
     for other in sorted(range(len(pairs)), key=lambda other: abs(other - place)):

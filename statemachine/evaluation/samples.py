@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from statemachine.evaluation.elo import expected_score
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Tally
 
 
@@ -54,12 +54,12 @@ class Sample(Struct, frozen=True):
         return sum(expected_score(elo, part) * n for part, n in self.seats) / sum(n for _, n in self.seats)
 
 
-def sample_of(tally: Sequence[Tally], histogram: Sequence[int]) -> Sample:
+def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> Sample:
     """Build a sample of game groups if the histogram covers all games, or of individual games otherwise."""
     if not tally:
         return Sample()
     max_half_points = len(histogram) - 1
-    if sum(histogram) * max_half_points == 2 * games_of(tally):
+    if sum(histogram) * max_half_points == 2 * total_games(tally):
         # Within a group, each side plays the single seat as often as it plays all the remaining seats.
         seat_fraction = 1 / (tally[0].seats_a + tally[0].seats_b)
         groups = tuple((half_points / max_half_points, count) for half_points, count in enumerate(histogram))

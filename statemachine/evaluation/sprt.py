@@ -21,9 +21,9 @@ import math
 from msgspec import Struct
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.evaluation.samples import Sample, build_sample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
 #: Prior weight added to every bin, so that identical results still have a nonzero variance.
@@ -79,8 +79,8 @@ def evaluate(gauntlet: Gauntlet, equal: Sample | None = None) -> SprtReading:
     If the seat assignment is unknown, `equal` holds the opponent's results against itself.
     """
     spec = gauntlet.spec
-    games = games_of(gauntlet.tally)
-    sample = sample_of(gauntlet.tally, gauntlet.histogram)
+    games = total_games(gauntlet.tally)
+    sample = build_sample(gauntlet.tally, gauntlet.histogram)
     if equal is not None:
         sample = sample.against(equal)
     ratio = llr(sample, spec.elo0, spec.elo1)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from statemachine.models.registry import failed_tests_of, was_first
+from statemachine.models.registry import failed_tests_of, is_initial_champion
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -42,17 +42,19 @@ def untested(state: State, config: str, limit: int) -> Iterator[Untested]:
     """
     for _, digest in islice(reversed(state.index.models.get(config, ())), limit):
         model = state.models[digest]
-        if was_first(model):
+        if is_initial_champion(model):
             continue
         if model.status is not ModelStatus.CANDIDATE:
             break
         if (failure := failed_tests_of(model)) is not None:
             yield Untested(failure.at_ms, digest, failure.reason)
-        elif (validation := failed_validation(state, config, digest)) is not None and not _plays(state, digest):
+        elif (validation := failed_validation(state, config, digest)) is not None and not _has_gauntlet_games(
+            state, digest
+        ):
             yield Untested(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
 
 
-def _plays(state: State, digest: str) -> bool:
+def _has_gauntlet_games(state: State, digest: str) -> bool:
     """Return whether a model has played gauntlet games, in which case its program may lack only the baseline."""
     return any(state.gauntlets[name].tally for name in state.index.tests.get(digest, ()))
 

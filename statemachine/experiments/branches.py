@@ -42,7 +42,7 @@ from statemachine.work import project_versions
 from statemachine.work import queue as work_queue
 
 #: Statuses with which a branch can finish, automatically or at an operator's request.
-ENDS = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
+FINAL_STATUSES = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
 #: From this feature level on, take-overs check that their files still exist and can be undone in sequence.
 CHECKED_LEVEL = 4
 #: From this feature level on, a change that is nested too deeply to decode is refused as invalid.
@@ -66,7 +66,7 @@ def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
 
 def _start(txn: Txn, spec: BranchSpec) -> None:
     key, parent = spec.branch, spec.parent
-    _changed(txn, spec)
+    _config_with_overrides(txn, spec)
     for problem in _problems(txn, spec):
         raise Refused(Code.INVALID, f"branch {key!r}: {problem}")
     champion = "" if spec.anew else txn.state.index.champions.get(parent, "")
@@ -75,7 +75,7 @@ def _start(txn: Txn, spec: BranchSpec) -> None:
             Code.CONFLICT,
             f"{parent} has no champion to start from yet; start its branches from scratch, or try again later",
         )
-    totals = usage.totals_of(txn, parent)
+    totals = usage.config_totals(txn, parent)
     spent = totals.spent or Spent()
     untrained_games = totals.games_behind if spec.anew else totals.new_games
     initial_totals = Totals(key, games_at_training=-untrained_games, spent=spent, games_before=totals.games_behind)
@@ -98,7 +98,7 @@ def _problems(txn: Txn, spec: BranchSpec) -> Iterator[str]:
         yield f"code version {spec.version[:12]} is not listed by any project"
 
 
-def _changed(txn: Txn, spec: BranchSpec) -> str:
+def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     """Return the parent's config text with the branch's overrides applied. Raise Refused if they are invalid."""
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
@@ -108,26 +108,27 @@ def _changed(txn: Txn, spec: BranchSpec) -> str:
             # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.
             raise error.__cause__ from None
         raise Refused(Code.INVALID, f"branch {spec.branch!r}: {error}") from None
-    return branch_settings.changed(config, spec.changes)
+    return branch_settings.apply_changes(config, spec.changes)
 
 
 def end(txn: Txn, cmd: EndBranch) -> str:
     """Finish a branch and cancel its unfinished work."""
     branch = txn.branches.require(cmd.branch)
-    if cmd.status not in ENDS:
+    if cmd.status not in FINAL_STATUSES:
         raise Refused(
-            Code.INVALID, f"invalid final branch status {cmd.status!r}; expected one of {', '.join(sorted(ENDS))}"
+            Code.INVALID,
+            f"invalid final branch status {cmd.status!r}; expected one of {', '.join(sorted(FINAL_STATUSES))}",
         )
     if branch.status is not BranchStatus.RUNNING:
         return branch.status
     status = BranchStatus(cmd.status)
-    _close(txn, branch, cmd.reason)
+    _cancel_open_work(txn, branch, cmd.reason)
     txn.branches.change(branch.branch, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("BranchEnded", branch.branch, config=branch.spec.parent, status=status, reason=cmd.reason)
     return status
 
 
-def _close(txn: Txn, branch: Branch, reason: str) -> None:
+def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
     """Cancel a branch's unfinished work items and mark its running gauntlets as superseded."""
     index, key = txn.state.index, branch.branch
     pending = (name for configs in index.classes.values() if key in configs for _, _, name in configs[key].queue)
@@ -161,7 +162,7 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         )
     champion, previous_champion = (txn.state.index.champions.get(config, "") for config in (key, parent))
     if branch.status is BranchStatus.RUNNING:
-        _close(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
+        _cancel_open_work(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
     replaced = dict(_take_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
@@ -184,7 +185,7 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
 def _take_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
     """Update the settings of the parent and its project. Yield each changed name with its old text and new version."""
     spec = branch.spec
-    new_texts = {f"config/{spec.parent}": _changed(txn, spec)} if spec.changes else {}
+    new_texts = {f"config/{spec.parent}": _config_with_overrides(txn, spec)} if spec.changes else {}
     projects = txn.state.projects().items()
     new_texts |= {
         f"project/{p}": settings_codec.encode(v.choose(spec.version)) for p, v in projects if v.find(spec.version)
@@ -199,7 +200,7 @@ def _take_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tup
 def _move_champion(txn: Txn, digest: str, previous_champion: str, parent: str, note: str) -> None:
     """Make a branch's champion the newest model and the champion of the parent config."""
     totals, evidence = (
-        usage.totals_of(txn, parent),
+        usage.config_totals(txn, parent),
         txn.models.require(digest).evidence or Evidence(kind="operator"),
     )
     generation = totals.generations + 1
@@ -242,7 +243,7 @@ def take_back(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
         txn.branches.change(branch.branch, status=BranchStatus.CANCELLED, reason=reason)
         txn.emit("BranchEnded", branch.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
     elif takeover.status is BranchStatus.RUNNING:
-        _run_again(txn, branch.branch)
+        _mark_running(txn, branch.branch)
     txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
     champion = champion_to_restore if roll_back else previous
     return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
@@ -264,7 +265,7 @@ def _predecessor(txn: Txn, parent: str, replaced: str) -> str:
     return next(iter(queries.champions(txn.state, parent)[1:]), "")
 
 
-def _run_again(txn: Txn, branch: str) -> None:
+def _mark_running(txn: Txn, branch: str) -> None:
     """Mark a branch as running and reset its start time, so that earlier failures do not count."""
     txn.branches.change(branch, status=BranchStatus.RUNNING, reason="", started_at_ms=txn.now_ms, finished_at_ms=0)
 
@@ -279,12 +280,12 @@ def restart(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> Non
         if not is_active or (member.spec.parent, member.spec.group) != group:
             raise Refused(Code.CONFLICT, f"branch {member.branch!r} is not running in the same group as {branch!r}")
     spec = replace(target.spec, changes=dict(changes))
-    _changed(txn, spec)
+    _config_with_overrides(txn, spec)
     index, reason = txn.state.index, stored_texts.BRANCH_RESTARTED.render(txn, source=like)
-    _close(txn, target, reason)
+    _cancel_open_work(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
     model_registry.demote(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
-    _run_again(txn, branch)
+    _mark_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

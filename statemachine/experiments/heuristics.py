@@ -19,7 +19,7 @@ def player(digest: str) -> str:
     return f"{digest}@{HEURISTIC}" if digest else HEURISTIC
 
 
-def plan_of(digest: str) -> str:
+def plan_name(digest: str) -> str:
     """Return the name of the A/B test between these weights and their predecessor."""
     return f"{HEURISTIC}-{digest[:16]}"
 
@@ -27,7 +27,7 @@ def plan_of(digest: str) -> str:
 def weights(state: State, config: str) -> str:
     """Return the digest of the heuristic weights for a config's self-play, or "" for the built-in weights."""
     for _, digest in reversed(state.index.artifacts.get((HEURISTIC, config), ())):
-        test = state.plans.get(plan_of(digest))
-        if test is not None and test.winner == player(digest) and not availability.unserved(state, digest):
+        test = state.plans.get(plan_name(digest))
+        if test is not None and test.winner == player(digest) and not availability.is_unavailable(state, digest):
             return digest
     return ""

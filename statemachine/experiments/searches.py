@@ -31,7 +31,7 @@ FAILED = "failed"
 MAX_NUMBERS = 4_000
 #: Minimum number of candidates per generation. Smaller generations give the optimizer too little information.
 MIN_POPULATION = 4
-ENDED = frozenset(SearchStatus) - {SearchStatus.RUNNING}
+FINAL_STATUSES = frozenset(SearchStatus) - {SearchStatus.RUNNING}
 
 
 def evaluation_name(search: str, generation: int, candidate: int) -> str:
@@ -69,7 +69,7 @@ def problems(cmd: StartSearch) -> Iterator[str]:
     if len(set(names)) < len(names):
         yield "two parameters have the same name"
     for dimension in cmd.space:
-        if problem := problem_of(dimension):
+        if problem := validate_dimension(dimension):
             yield f"parameter {dimension.name!r} {problem}"
     if cmd.evaluation is not None and not cmd.measure:
         yield "measure must name the evaluation count or metric to optimize"
@@ -82,7 +82,7 @@ def problems(cmd: StartSearch) -> Iterator[str]:
         )
 
 
-def problem_of(dimension: Dimension) -> str:
+def validate_dimension(dimension: Dimension) -> str:
     """Return an error message to append to the parameter's name, or "" if the parameter is valid."""
     if dimension.choices:
         if dimension != Dimension(name=dimension.name, choices=dimension.choices):
@@ -104,7 +104,7 @@ def problem_of(dimension: Dimension) -> str:
     return ""
 
 
-def _running(txn: Txn, search: str) -> Search:
+def _require_running(txn: Txn, search: str) -> Search:
     row = txn.searches.require(search)
     if row.status is not SearchStatus.RUNNING:
         raise Refused(Code.ILLEGAL_TRANSITION, f"search {search!r} is {row.status}: {row.reason}")
@@ -113,7 +113,7 @@ def _running(txn: Txn, search: str) -> Search:
 
 def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
     """Store the next generation's candidates and cancel the previous generation's unfinished evaluations."""
-    search = _running(txn, cmd.search)
+    search = _require_running(txn, cmd.search)
     if cmd.generation != search.generation + 1:
         raise Refused(
             Code.CONFLICT,
@@ -143,7 +143,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
 
 def tell(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     """Record a candidate's objective value or failure. Repeating the same value has no effect."""
-    search = _running(txn, cmd.search)
+    search = _require_running(txn, cmd.search)
     name = f"candidate {cmd.candidate} of generation {cmd.generation} of search {cmd.search!r}"
     if cmd.generation != search.generation or cmd.candidate >= len(search.values):
         valid_range = f"generation {search.generation} has candidates 0 to {len(search.values) - 1}"
@@ -170,7 +170,7 @@ def tell(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     return {"search": cmd.search, "best": best.value}
 
 
-def named(search: StartSearch, candidate: tuple[str, ...]) -> dict[str, str]:
+def parameters_by_name(search: StartSearch, candidate: tuple[str, ...]) -> dict[str, str]:
     """Return a candidate's parameter values, keyed by parameter name."""
     return dict(zip((dimension.name for dimension in search.space), candidate, strict=True))
 
@@ -183,13 +183,13 @@ def is_better(spec: StartSearch, value: str, than: str) -> bool:
 
 def end(txn: Txn, cmd: EndSearch) -> str:
     search = txn.searches.require(cmd.search)
-    if cmd.status not in ENDED:
+    if cmd.status not in FINAL_STATUSES:
         raise Refused(
             Code.INVALID, f"invalid final search status {cmd.status!r}; expected completed, cancelled or failed"
         )
     if search.status == cmd.status:
         return search.status
-    _running(txn, cmd.search)
+    _require_running(txn, cmd.search)
     _cancel_evaluations(txn, search, stored_texts.SEARCH_ENDED.render(txn, status=cmd.status))
     status = SearchStatus(cmd.status)
     # Discard the optimizer state, which is no longer needed and is by far the largest part of the row.

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from statemachine.indexes.artifacts import ArtifactIndexes
-from statemachine.indexes.groups import update_of_config
+from statemachine.indexes.groups import update_config_group
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.peers import PeerIndexes
@@ -44,8 +44,8 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "matches": self._match,
             "standings": self._standing,
             "gauntlets": self._gauntlet,
-            "usage": partial(update_of_config, self.usage),
-            "speeds": partial(update_of_config, self.speeds),
+            "usage": partial(update_config_group, self.usage),
+            "speeds": partial(update_config_group, self.speeds),
             "branches": self._branch,
             "tokens": self._token,
         }

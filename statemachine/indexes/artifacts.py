@@ -35,7 +35,7 @@ class ArtifactIndexes:
         #: (file count, bytes) by holder and then by (kind, config), including copies suspected of corruption.
         self.held: dict[str, dict[tuple[str, str], tuple[int, int]]] = {}
         #: The digests of each holder's artifacts, including copies suspected of corruption.
-        self.digests_of: dict[str, set[str]] = {}
+        self.digests_by_holder: dict[str, set[str]] = {}
         #: Artifacts that have a copy suspected of corruption.
         self.doubted: set[str] = set()
 
@@ -59,19 +59,19 @@ class ArtifactIndexes:
         if old_holders != new_holders:
             for holder in new_holders:
                 if holder not in old_holders:
-                    self._hold(holder, artifact, 1)
+                    self._update_holder(holder, artifact, 1)
             for holder in old_holders:
                 if holder not in new_holders:
-                    self._hold(holder, artifact, -1)
+                    self._update_holder(holder, artifact, -1)
         if new is not None and new.doubted:
             self.doubted.add(key)
         else:
             self.doubted.discard(key)
         return False
 
-    def _hold(self, holder: str, artifact: Artifact, delta: int) -> None:
+    def _update_holder(self, holder: str, artifact: Artifact, delta: int) -> None:
         """Record that a holder gained (1) or lost (-1) a copy of an artifact."""
-        digests = self.digests_of.setdefault(holder, set())
+        digests = self.digests_by_holder.setdefault(holder, set())
         (digests.add if delta > 0 else digests.discard)(artifact.digest)
         groups = self.held.setdefault(holder, {})
         files, size_bytes = groups.get((artifact.kind, artifact.config), (0, 0))
@@ -80,4 +80,4 @@ class ArtifactIndexes:
             return
         del groups[artifact.kind, artifact.config]
         if not groups:
-            del self.held[holder], self.digests_of[holder]
+            del self.held[holder], self.digests_by_holder[holder]

@@ -27,9 +27,9 @@ _PENDING, _RUNNING = WorkStatus.PENDING, Actual.RUNNING
 _ALIVE, _SUSPECT = PeerStatus.ALIVE, PeerStatus.SUSPECT
 
 #: From this feature level on, a job that does not start in time is asked to stop before its work item is requeued.
-ASKED_BACK_LEVEL = 3
+STOP_BEFORE_REQUEUE_LEVEL = 3
 #: The table whose deadlines depend on each duration in `Timing` or `Retention`.
-SPANS: Mapping[str, str] = {
+TABLE_BY_DURATION: Mapping[str, str] = {
     "suspect_after_ms": "peers",
     "dead_after_ms": "peers",
     "dead_peer_ms": "peers",
@@ -41,7 +41,7 @@ SPANS: Mapping[str, str] = {
 
 def tables_due_earlier(before: T, after: T) -> list[str]:
     """Return the tables whose deadlines may have moved earlier after a settings change."""
-    shorter = (table for span, table in SPANS.items() if getattr(after, span, 0) < getattr(before, span, 0))
+    shorter = (table for span, table in TABLE_BY_DURATION.items() if getattr(after, span, 0) < getattr(before, span, 0))
     return sorted(set(shorter))
 
 
@@ -72,7 +72,7 @@ def _job_due(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> in
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
         return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
     window_ms = max(timing.start_within_ms, job.lease_ms)
-    stop_requested = level >= ASKED_BACK_LEVEL and job.desired is Desired.STOP
+    stop_requested = level >= STOP_BEFORE_REQUEUE_LEVEL and job.desired is Desired.STOP
     return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))
 
 

@@ -30,7 +30,7 @@ def update_members(lists: dict[str, dict[str, None]], name: str, key: str, by: i
         del lists[name]
 
 
-def update_of_config(groups: dict[str, dict[str, Any]], key: str, old: Any, new: Any) -> bool:
+def update_config_group(groups: dict[str, dict[str, Any]], key: str, old: Any, new: Any) -> bool:
     """Store a row in its config's group, or remove the row if `new` is None. An empty group is removed."""
     if new is not None:
         groups.setdefault(new.config, {})[key] = new

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine.schema.matches import Match, PairStanding
-from statemachine.tallies import added, bins_of, flipped, sum_histograms
+from statemachine.tallies import added, flipped, score_histogram, sum_histograms
 
 #: The ID prefix of audit work items and matches, and the prefix of their void reason. An audit match is void because it
 #: only verifies another match.
@@ -27,7 +27,7 @@ class MatchIndexes:
 
     def _match(self, key: str, old: Match | None, new: Match) -> bool:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
-        self._sort_by_node(key, old, new)
+        self._update_node_results(key, old, new)
         in_plan = new.counted
         if not in_plan or (old is None and new.voided):
             return False
@@ -44,12 +44,12 @@ class MatchIndexes:
                 del self.meetings[in_plan.plan]
         return False
 
-    def _sort_by_node(self, key: str, old: Match | None, new: Match) -> None:
+    def _update_node_results(self, key: str, old: Match | None, new: Match) -> None:
         if old is None and key.startswith(AUDIT) and new.voided.startswith(AUDIT_OF):
             self.audits[new.voided.removeprefix(AUDIT_OF)] = key
             return
         result = new.result if new.result.a < new.result.b else flipped(new.result)
-        bins = bins_of(result)
+        bins = score_histogram(result)
         pair = (new.config, result.a, result.b, len(bins))
         nodes = dict(self.results_by_node.pop(pair, ()) if old is None else self.results_by_node.get(pair, ()))
         if new.peer and not (old is None and new.voided):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine.indexes.branches import BranchIndexes
-from statemachine.indexes.groups import update_members, update_of_config, update_sorted
+from statemachine.indexes.groups import update_config_group, update_members, update_sorted
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -30,7 +30,7 @@ class ModelIndexes(BranchIndexes):
         self.candidates: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Pairwise totals, by config and then by pair key.
         self.standings: dict[str, dict[str, PairStanding]] = {}
-        #: The cached result of `elo.table_of` for each game config. A write to any underlying row invalidates it.
+        #: The cached result of `elo.config_results` for each game config. A write to any underlying row invalidates it.
         self.rated: dict[str, ConfigResults] = {}
         #: The running and inconclusive gauntlets of each config, in the order in which they started.
         self.open_tests: dict[str, dict[str, None]] = {}
@@ -72,7 +72,7 @@ class ModelIndexes(BranchIndexes):
         standing = new or old
         assert standing is not None
         self.rated.pop(standing.config, None)
-        return update_of_config(self.standings, key, old, new)
+        return update_config_group(self.standings, key, old, new)
 
     def _gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet) -> bool:
         """Index a new or changed gauntlet. Gauntlets are never deleted."""

@@ -28,7 +28,7 @@ class PeerIndexes:
 
     def _peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
-            self._label(key, old, new)
+            self._update_labels(key, old, new)
             (self.not_ready.add if new is not None and new.facts.not_ready else self.not_ready.discard)(key)
         for members, belongs in (
             (self.voter_peers, new is not None and new.role == "voter"),
@@ -55,7 +55,7 @@ class PeerIndexes:
             self.peers_by_status[new.status] += 1
         return True
 
-    def _label(self, key: str, old: Peer | None, new: Peer | None) -> None:
+    def _update_labels(self, key: str, old: Peer | None, new: Peer | None) -> None:
         """Update the index of nodes by label, and the object store index that is derived from labels."""
         old_labels = set(old.facts.labels) if old is not None else set()
         new_labels = set(new.facts.labels) if new is not None else set()

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 Key = TypeVar("Key", bound=tuple[object, ...])
 
-_SPLIT = 1024
+_MAX_BLOCK_SIZE = 1024
 
 
 class SortedTuples(Generic[Key]):
@@ -52,9 +52,9 @@ class SortedTuples(Generic[Key]):
             block = self._blocks[block_index]
             insort(block, key)
             self._firsts[block_index] = block[0]
-        if len(block) > _SPLIT:
-            upper_half = block[_SPLIT // 2 :]
-            del block[_SPLIT // 2 :]
+        if len(block) > _MAX_BLOCK_SIZE:
+            upper_half = block[_MAX_BLOCK_SIZE // 2 :]
+            del block[_MAX_BLOCK_SIZE // 2 :]
             self._blocks.insert(block_index + 1, upper_half)
             self._firsts.insert(block_index + 1, upper_half[0])
 

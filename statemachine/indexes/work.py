@@ -125,7 +125,7 @@ class WorkIndexes(DeadlineQueue):
             entry = (failed_item.finished_at_ms, key)
             update_sorted(self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1)
         if spec.depends_on:
-            self._depend(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
+            self._update_dependents(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
         was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
         if not was_open and not is_open:
             return True
@@ -145,9 +145,9 @@ class WorkIndexes(DeadlineQueue):
                 count(group.asks, (spec.template, spec.needs), 1)
         if was_open != is_open:
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
-                self._opened(key, item, 1 if is_open else -1)
+                self._update_open_item(key, item, 1 if is_open else -1)
             if was_open:
-                self._forget_empty(spec.work_type, spec.config, group)
+                self._remove_if_empty(spec.work_type, spec.config, group)
         return True
 
     def _keep(self, old: Work | None, new: Work | None) -> None:
@@ -157,7 +157,7 @@ class WorkIndexes(DeadlineQueue):
                 for digest in dict.fromkeys((*item.kept, *item.reads)):
                     count(self.kept, digest, delta)
 
-    def _depend(self, key: str, spec: AddWork, *, may_run: bool) -> None:
+    def _update_dependents(self, key: str, spec: AddWork, *, may_run: bool) -> None:
         """Update the dependents index. `may_run` is whether the item can still run, either now or after a retry."""
         for name in dict.fromkeys(spec.depends_on):
             waiting = self.dependents.setdefault(name, {})
@@ -169,7 +169,7 @@ class WorkIndexes(DeadlineQueue):
                 # The dependency may have been retained only for this item, so check whether it can now be deleted.
                 self.schedule("work", name, 1)
 
-    def _opened(self, key: str, item: Work, delta: int) -> None:
+    def _update_open_item(self, key: str, item: Work, delta: int) -> None:
         """Update the indexes for an item that was queued (1) or has finished (-1)."""
         spec = item.spec
         for digest in item.reads:
@@ -189,7 +189,7 @@ class WorkIndexes(DeadlineQueue):
             group = self.classes.setdefault(work_type, {})[config] = WorkClass(work_type, config)
             return group
 
-    def _forget_empty(self, work_type: str, config: str, group: WorkClass) -> None:
+    def _remove_if_empty(self, work_type: str, config: str, group: WorkClass) -> None:
         if group.live or any(group.counts.values()):
             return
         configs = self.classes[work_type]
@@ -217,7 +217,7 @@ class WorkIndexes(DeadlineQueue):
             else:
                 group.live -= 1
                 update_members(self.live_jobs, job.peer, key, -1)
-                self._forget_empty(job.work_type, job.config, group)
+                self._remove_if_empty(job.work_type, job.config, group)
         if job.claim and (old is None or new is None):
             update_members(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live

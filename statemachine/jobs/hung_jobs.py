@@ -14,33 +14,33 @@ from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
 #: Maximum and minimum number of recorded intervals per work type and config. Below the minimum, hangs are not detected.
-MAX_SILENCES = 15
-MIN_SILENCES = 3
-SILENCE_FACTOR = 3
+MAX_GAP_SAMPLES = 15
+MIN_GAP_SAMPLES = 3
+HANG_FACTOR = 3
 
 
-def kind_of(work_type: str, config: str) -> str:
+def pace_key(work_type: str, config: str) -> str:
     return f"{work_type} {config}"
 
 
-def record_silence(txn: Txn, job: Job) -> None:
+def record_progress_gap(txn: Txn, job: Job) -> None:
     """Record the longest interval without progress of a job that has just succeeded."""
     if not job.progress_at_ms:
         return  # The job finished before it was reported as running.
     longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
-    key = kind_of(job.work_type, job.config)
+    key = pace_key(job.work_type, job.config)
     pace = txn.paces.get(key)
     if pace is None:
         txn.paces.put(key, Pace(job.work_type, job.config, (longest_gap_ms,)))
     else:
-        txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_SILENCES:])
+        txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
 
 
 def limit_ms(pace: Pace | None, floor_ms: int) -> int:
     """Return the time without progress after which a job is considered hung, or 0 if there are too few samples."""
-    if pace is None or len(pace.silences_ms) < MIN_SILENCES:
+    if pace is None or len(pace.silences_ms) < MIN_GAP_SAMPLES:
         return 0
-    return max(SILENCE_FACTOR * median_high(pace.silences_ms), floor_ms)
+    return max(HANG_FACTOR * median_high(pace.silences_ms), floor_ms)
 
 
 def hang_evidence(state: State, job: Job) -> str:
@@ -51,7 +51,7 @@ def hang_evidence(state: State, job: Job) -> str:
         return ""
     # Give a node that has just reconnected time to report the progress of its jobs.
     stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
-    pace = state.paces.get(kind_of(job.work_type, job.config))
+    pace = state.paces.get(pace_key(job.work_type, job.config))
     limit = limit_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < limit:
         return ""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from statemachine import stored_texts
 from statemachine.accounting import speeds, spending, usage
-from statemachine.accounting.usage import totals_of
+from statemachine.accounting.usage import config_totals
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -38,10 +38,10 @@ from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired,
 from statemachine.schema.matches import Match
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import JobProgress, Output
 from statemachine.work import checkpoints
-from statemachine.work.queue import hand_over
+from statemachine.work.queue import pass_outputs_to_dependents
 
 #: The parameter of an audit evaluation that identifies the match it replays.
 AUDITED = "audited"
@@ -52,7 +52,7 @@ _CLAIMED, _WORK_RUNS, _COMPLETED = WorkStatus.CLAIMED, WorkStatus.RUNNING, WorkS
 _STOP = Desired.STOP
 
 #: From this feature level on, the games in a file are counted once, even if several jobs produce the same file.
-KNOWN_FILES_LEVEL = 3
+DEDUPLICATE_GAMES_LEVEL = 3
 
 
 def require_fenced(txn: Txn, job: str, fence: int) -> Job:
@@ -90,11 +90,11 @@ def report(txn: Txn, cmd: ReportJob) -> str:
     if new_state is _STARTING:
         txn.jobs.change(job.job, actual=new_state)
     else:
-        _run(txn, job)
+        _mark_running(txn, job)
     return job.desired
 
 
-def _run(txn: Txn, row: Job) -> Job:
+def _mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
@@ -132,7 +132,7 @@ def renew(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
             stale_jobs.append(renewal.job)
             continue
         if job.claim and job.actual is not _RUNNING:
-            job = _run(txn, job)
+            job = _mark_running(txn, job)
         txn.jobs.change(job.job, renewed_at_ms=txn.now_ms)
         progress(txn, renewal, job.peer)
         if job.desired is _STOP:
@@ -150,7 +150,7 @@ def restart(txn: Txn, cmd: RestartJob) -> str:
     if job.desired is _STOP or cmd.count <= job.times_restarted:
         return job.desired
     if job.actual is not _RUNNING:
-        _run(txn, job)
+        _mark_running(txn, job)
     now = txn.now_ms
     restarts = Restarts(cmd.count, now, cmd.error_class, cmd.error)
     # The restarted program counts from zero, so reset the progress counters and the hang timer.
@@ -234,7 +234,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if job.stop_class:
         quarantine.count_failure(txn, job.peer)
     elif not cmd.stopped:
-        hung_jobs.record_silence(txn, job)
+        hung_jobs.record_progress_gap(txn, job)
         quarantine.count_success(txn, job.peer)
     if work.status not in LIVE_WORK:
         # The work item was cancelled, so finish the job and discard its result.
@@ -254,7 +254,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
     count_result(txn, work, cmd)
-    hand_over(txn, job.work)
+    pass_outputs_to_dependents(txn, job.work)
     games = txn.told(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
     return {"published": True}
@@ -292,9 +292,9 @@ def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             return
         gauntlet, in_plan = spec.gauntlet if in_gauntlet else "", plans.counted(txn, spec, cmd.match)
         matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
-    totals = totals_of(txn, spec.config)
+    totals = config_totals(txn, spec.config)
     if spec.work_type == "selfplay":
-        if duplicate_games := _known_games(txn, spec.config, cmd):
+        if duplicate_games := _count_duplicate_games(txn, spec.config, cmd):
             reason = stored_texts.DUPLICATE_GAMES.render(txn, games=duplicate_games)
             txn.work.change(work.work, reason=reason)
         totals = replace(
@@ -312,13 +312,13 @@ def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         totals = replace(totals, training_jobs=totals.training_jobs + 1, games_at_training=games)
     else:
         assert cmd.match is not None
-        totals = replace(totals, evaluation_games=totals.evaluation_games + games_of(cmd.match.tally))
+        totals = replace(totals, evaluation_games=totals.evaluation_games + total_games(cmd.match.tally))
     txn.totals.put(spec.config, totals)
 
 
-def _known_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
+def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
     """Count the games in output files that the config already had, for example because a program ignores its seed."""
-    if txn.cluster.feature_level < KNOWN_FILES_LEVEL:
+    if txn.cluster.feature_level < DEDUPLICATE_GAMES_LEVEL:
         return 0
     files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in cmd.outputs)
     # An external worker uploads its files before reporting them, so those artifacts have no job ID.
@@ -349,7 +349,7 @@ def void_node_matches(txn: Txn, cmd: VoidNodeMatches) -> int:
 def fail(txn: Txn, cmd: FailJob) -> str:
     """Record a job's failure and return the new status of its work item."""
     job = require_fenced(txn, cmd.job, cmd.fence)
-    error_class, error = _failure_of(job, cmd)
+    error_class, error = _classify_failure(job, cmd)
     new_state = _STOPPED if error_class == "stopped" else _FAILED
     if job.actual is new_state:
         return txn.work.require(job.work).status
@@ -370,7 +370,7 @@ def fail(txn: Txn, cmd: FailJob) -> str:
     return retries.return_work(txn, job, error_class, error)
 
 
-def _failure_of(job: Job, cmd: FailJob) -> tuple[str, str]:
+def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
     """Return a failure's error class and message. A job that was stopped because it hung is reported as hung."""
     if cmd.error_class == "stopped" and job.stop_class:
         return job.stop_class, f"{job.reason}; {cmd.error}"[:4096]
@@ -413,7 +413,7 @@ def request_stop(txn: Txn, job: Job, reason: str, error_class: str = "") -> bool
     return True
 
 
-def lose(txn: Txn, job: Job, reason: str) -> None:
+def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     """Mark a job as lost and invalidate its fence. The job does not count against `max_attempts`."""
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.subject(job))
@@ -423,9 +423,9 @@ def lose(txn: Txn, job: Job, reason: str) -> None:
 def on_due(txn: Txn, job: Job) -> None:
     now = txn.now_ms
     if now >= deadlines.lease_end_ms(job, txn.state.peers):
-        lose(txn, job, stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer))
+        mark_lost(txn, job, stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer))
     elif job.actual is _RUNNING:
-        lose(
+        mark_lost(
             txn,
             job,
             stored_texts.JOB_TIMED_OUT.render(txn, elapsed_ms=now - job.started_at_ms, timeout_ms=job.timeout_ms),
@@ -434,5 +434,5 @@ def on_due(txn: Txn, job: Job) -> None:
         reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=now - job.granted_at_ms)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
-        if txn.cluster.feature_level < deadlines.ASKED_BACK_LEVEL or not request_stop(txn, job, reason):
-            lose(txn, job, reason)
+        if txn.cluster.feature_level < deadlines.STOP_BEFORE_REQUEUE_LEVEL or not request_stop(txn, job, reason):
+            mark_lost(txn, job, reason)

@@ -27,7 +27,7 @@ AMBIGUOUS = frozenset({"user", "no_output"})
 #: Maximum number of pending items to examine. Items that have already been tried are at the front of the queue.
 MAX_ITEMS = 256
 #: Maximum number of recent jobs to examine per work item.
-MAX_BINDINGS = 16
+MAX_JOBS_PER_ITEM = 16
 
 
 def decayed(count: int, since_ms: int, now_ms: int, timing: Timing) -> int:
@@ -52,7 +52,9 @@ def is_widespread(txn: Txn, job: Job, error_class: str) -> bool:
         failed_on = {job.peer}
         for item in (txn.work.require(job.work), *_open_items(txn, job)):
             failed_on |= _failed_on(txn, item)
-        return len(failed_on) >= max(2, node_threshold) or 1 < len(failed_on) >= _same_class(txn, job.peer)[0]
+        return (
+            len(failed_on) >= max(2, node_threshold) or 1 < len(failed_on) >= _hardware_class_counts(txn, job.peer)[0]
+        )
     if error_class not in AMBIGUOUS:
         return False
     failed_on = {job.peer, *txn.work.require(job.work).failed_on}
@@ -72,7 +74,7 @@ def _open_items(txn: Txn, job: Job) -> Iterator[Work]:
 
 def _failed_on(txn: Txn, item: Work) -> set[str]:
     """Return the nodes on which an item failed since its last manual retry, even if no attempt was counted."""
-    first = max(item.grants_before, item.grants - MAX_BINDINGS) + 1
+    first = max(item.grants_before, item.grants - MAX_JOBS_PER_ITEM) + 1
     jobs = (txn.jobs.require(f"{item.work}.{number}") for number in range(first, item.grants + 1))
     return {job.peer for job in jobs if job.actual is Actual.FAILED and job.error_class != "lost"}
 
@@ -84,7 +86,7 @@ def hardware_class(peer: Peer) -> str:
     return "gpu" if peer.facts.gpus else "cpu" if peer.facts.cpu_slots else ""
 
 
-def _same_class(txn: Txn, name: str) -> tuple[int, int]:
+def _hardware_class_counts(txn: Txn, name: str) -> tuple[int, int]:
     """Return the size of a node's hardware class, including the node, and how many other members are quarantined."""
     node = txn.peers.get(name)
     node_class = "gpu" if node is not None and node.facts.gpus else "cpu"
@@ -114,7 +116,7 @@ def count_success(txn: Txn, peer: str) -> None:
         txn.peers.change(peer, failures=remaining, failures_at_ms=txn.now_ms)
 
 
-def count_return(txn: Txn, node: Peer) -> None:
+def count_reconnection(txn: Txn, node: Peer) -> None:
     """Count the reconnection of a suspect or dead node, and quarantine the node if it reconnects too often."""
     now, limits = txn.now_ms, txn.state.limits
     count = decayed(node.flaps, node.flaps_at_ms, now, txn.state.timing) + 1
@@ -126,7 +128,7 @@ def count_return(txn: Txn, node: Peer) -> None:
 def hold(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
     if txn.cluster.feature_level >= COMPARE_ALL_LEVEL:
-        class_size, quarantined_count = _same_class(txn, node.peer)
+        class_size, quarantined_count = _hardware_class_counts(txn, node.peer)
         if 2 * (quarantined_count + 1) > class_size:
             return
     until = txn.now_ms + 2 * txn.state.timing.dead_after_ms

@@ -10,7 +10,7 @@ from statemachine.accounting import spending, usage
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
-from statemachine.work.queue import end_dependents
+from statemachine.work.queue import cancel_dependents
 
 #: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
 BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
@@ -21,12 +21,12 @@ GRANTS_PER_ATTEMPT = 20
 #: From this feature level on, the backoff also grows with each requeue that does not count as an attempt.
 BLAMELESS_BACKOFF_LEVEL = 2
 #: Number of such requeues before the backoff starts to grow.
-FREE_RETURNS = 3
+FREE_REQUEUES = 3
 #: From this feature level on, the first `FREE_KILLS` jobs killed by an external signal do not count as attempts.
 FREE_KILLS_LEVEL, FREE_KILLS = 3, 3
 #: Exit codes for SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, which are sent from outside rather than caused by a
 #: crash.
-_KILLED = frozenset({129, 130, 131, 137, 143})
+_SIGNAL_EXIT_CODES = frozenset({129, 130, 131, 137, 143})
 
 
 def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
@@ -62,7 +62,7 @@ def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0
-    if backoff_step := _rounds(txn, job, work, error_class, len(failed_on)):
+    if backoff_step := _backoff_step(txn, job, work, error_class, len(failed_on)):
         delay = min(timing.backoff_ms * 2 ** (backoff_step - 1), timing.backoff_cap_ms)
         delay += _jitter(job.job, delay * timing.backoff_jitter_percent // 100)
     txn.work.change(work.work, status=WorkStatus.PENDING, ready_at_ms=txn.now_ms + delay)
@@ -80,15 +80,15 @@ def _is_spared(txn: Txn, work: Work) -> bool:
 
 def _was_killed(job: Job) -> bool:
     """Return whether an external signal killed a job. Kills by the cluster have other classes, such as `timeout`."""
-    return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in _KILLED
+    return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in _SIGNAL_EXIT_CODES
 
 
-def _rounds(txn: Txn, job: Job, work: Work, error_class: str, failures: int) -> int:
+def _backoff_step(txn: Txn, job: Job, work: Work, error_class: str, failures: int) -> int:
     """Return the backoff step before the next attempt. Step 0 means no delay, and each step after 1 doubles it."""
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
     unrequested_exit = job.desired is not Desired.STOP and error_class in ("infrastructure", "preempted", "stopped")
     if unrequested_exit and txn.cluster.feature_level >= BLAMELESS_BACKOFF_LEVEL:
-        step = max(step, work.grants - work.grants_before - failures - FREE_RETURNS)
+        step = max(step, work.grants - work.grants_before - failures - FREE_REQUEUES)
     return min(step, 20)
 
 
@@ -110,4 +110,4 @@ def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
 def _dead_letter(txn: Txn, work: Work, reason: str) -> None:
     failed_item = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
     txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.subject(work.spec))
-    end_dependents(txn, failed_item)
+    cancel_dependents(txn, failed_item)

@@ -21,7 +21,7 @@ LEVEL = 3
 MAX_SOURCES = 20
 OTHERS = "others"
 #: Maximum stored length of a parameter value, in characters.
-MAX_VALUE = 200
+MAX_PARAM_CHARS = 200
 #: Maximum number of work items followed when tracing a training job's inputs back to the games.
 MAX_STEPS = 16
 
@@ -32,15 +32,15 @@ def record(txn: Txn, digest: str, work: Work, job: Job) -> None:
         txn.derivations.put(digest, describe(txn.state, work, job, digest))
 
 
-def of_model(state: State, digest: str) -> Derivation | None:
+def model_lineage(state: State, digest: str) -> Derivation | None:
     """Return a model's lineage. If none is stored, derive it from the model's work item if that still exists."""
     if (stored := state.derivations.get(digest)) is not None:
         return stored
-    producer = maker_of(state, state.models[digest])
+    producer = find_producer(state, state.models[digest])
     return describe(state, *producer, digest) if producer is not None else None
 
 
-def maker_of(state: State, model: Model) -> tuple[Work, Job] | None:
+def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
     """Return the work item and job that produced a model, or None if they were deleted or the model was imported."""
     work = state.work.get(model.work)
     job = state.jobs.get(work.job) if work is not None else None
@@ -52,24 +52,24 @@ def maker_of(state: State, model: Model) -> tuple[Work, Job] | None:
 def describe(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
     """Build a lineage record of the code, parameters, games and machine that a job uses."""
     template = state.template(work.spec.template)
-    params = {**(template.defaults if template is not None else {}), **speeds.params_of(work, job)}
-    version = project_versions.run_by(state, job)
-    steps, games = _read(state, work)
+    params = {**(template.defaults if template is not None else {}), **speeds.job_params(work, job)}
+    version = project_versions.job_code_version(state, job)
+    steps, games = _trace_inputs(state, work)
     jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
     return Derivation(
         digest=digest,
         template=work.spec.template,
-        params={name: value[:MAX_VALUE] for name, value in params.items()},
+        params={name: value[:MAX_PARAM_CHARS] for name, value in params.items()},
         version=version,
-        commit=project_versions.commit_of(state, version),
+        commit=project_versions.git_revision(state, version),
         node=job.peer,
-        device=speeds.device_of(state, job.peer, job.gpus, job.claim),
-        cost=costs.total(costs.of_job(state, step_job) for step_job in jobs if step_job is not None),
-        window=_window(state, games) if games else None,
+        device=speeds.job_device(state, job.peer, job.gpus, job.claim),
+        cost=costs.total(costs.job_cost(state, step_job) for step_job in jobs if step_job is not None),
+        window=_summarize_window(state, games) if games else None,
     )
 
 
-def _read(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
+def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
     """Return a work item with the upstream items that produced its inputs, and the games files that they read."""
     steps, games = [work], {}
     for step in steps:
@@ -83,7 +83,7 @@ def _read(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
     return steps, list(games.values())
 
 
-def _window(state: State, files: list[Artifact]) -> Window:
+def _summarize_window(state: State, files: list[Artifact]) -> Window:
     models: Counter[str] = Counter()
     versions: Counter[str] = Counter()
     for file in files:
@@ -105,7 +105,7 @@ def _sources(games: Counter[str], state: State | None = None) -> tuple[Source, .
     """Return the sources of the games, largest first. If `state` is given, resolve code versions to Git commits."""
     ordered = sorted(games.items(), key=lambda entry: (-entry[1], entry[0]))
     listed = tuple(
-        Source(name, count, project_versions.commit_of(state, name) if state is not None else "")
+        Source(name, count, project_versions.git_revision(state, name) if state is not None else "")
         for name, count in ordered[:MAX_SOURCES]
     )
     rest = ordered[MAX_SOURCES:]

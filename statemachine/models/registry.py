@@ -12,13 +12,13 @@ from __future__ import annotations
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine.accounting.usage import totals_of
+from statemachine.accounting.usage import config_totals
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
 from statemachine.errors import Code, Refused
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
-from statemachine.state import TOLD_LEVEL, State, Txn
-from statemachine.tallies import games_of
+from statemachine.state import EVENT_DETAILS_LEVEL, State, Txn
+from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
 
@@ -47,7 +47,7 @@ def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: boo
                 f"{existing.config}; each config needs its own weights",
             )
         return
-    totals = totals_of(txn, config)
+    totals = config_totals(txn, config)
     generation = 0 if initial else totals.generations + 1
     txn.totals.put(config, replace(totals, generations=max(totals.generations, generation)))
     txn.models.put(
@@ -82,7 +82,7 @@ def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
 
 
 def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
-    model = _of_config(txn, cmd.model, cmd.config)
+    model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if model.status is ModelStatus.CHAMPION:
         return {"model": cmd.model, "repeat": True}
@@ -95,7 +95,7 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
     _check_status(txn, model)
     _check_evidence(txn, cmd, champion)
     demote(txn, cmd.config, champion)
-    totals = totals_of(txn, cmd.config)
+    totals = config_totals(txn, cmd.config)
     spent = {} if totals.spent is UNSET else {"spent": totals.spent}
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
     if champion:
@@ -108,7 +108,7 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
         evidence=cmd.evidence.kind,
         games=str(cmd.evidence.games),
         generation=str(model.generation),
-        **_overruled(txn, model, cmd),
+        **_promotion_event_fields(txn, model, cmd),
     )
     return {"model": cmd.model, "previous": champion}
 
@@ -131,7 +131,7 @@ def _check_status(txn: Txn, model: Model) -> None:
         raise Refused(Code.CONFLICT, f"the file of model {name} has been deleted; upload it again first")
 
 
-def _overruled(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
+def _promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
     """Return the extra fields of a promotion event: the reason, and whether the promotion overrules a rejection."""
     if txn.cluster.feature_level < 2:
         return {}
@@ -166,7 +166,7 @@ def _check_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
             f"gauntlet {evidence.gauntlet!r} did not accept model {cmd.model[:12]}: it tests "
             f"{spec.candidate[:12]} and its status is {gauntlet.status}",
         )
-    games = games_of(gauntlet.tally)
+    games = total_games(gauntlet.tally)
     if games < spec.floor_games or evidence.games != games:
         raise Refused(
             Code.EVIDENCE,
@@ -176,7 +176,7 @@ def _check_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
 
 
 def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
-    model = _of_config(txn, cmd.model, cmd.config)
+    model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if champion == cmd.model:
         return {"model": cmd.model, "repeat": True}
@@ -206,13 +206,15 @@ def record_rating(txn: Txn, cmd: RecordRating) -> bool:
         raise Refused(
             Code.CONFLICT, f"model {cmd.model[:12]} is not the champion of {cmd.config}; fit the ratings again"
         )
-    txn.totals.put(cmd.config, replace(totals_of(txn, cmd.config), champion_elo=UNSET if cmd.elo is None else cmd.elo))
+    txn.totals.put(
+        cmd.config, replace(config_totals(txn, cmd.config), champion_elo=UNSET if cmd.elo is None else cmd.elo)
+    )
     return True
 
 
 def refuse(txn: Txn, cmd: RefuseModel) -> bool:
     """Reject a candidate model that failed its baseline check. Return False if it is no longer a candidate."""
-    model = _of_config(txn, cmd.model, cmd.config)
+    model = _require_model_in_config(txn, cmd.model, cmd.config)
     if model.status is not ModelStatus.CANDIDATE:
         return False
     txn.models.change(cmd.model, status=ModelStatus.REJECTED, evidence=Evidence(kind="validation", note=cmd.reason))
@@ -224,7 +226,7 @@ def refuse(txn: Txn, cmd: RefuseModel) -> bool:
 def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
     model = txn.models.require(digest)
     if model.status is ModelStatus.CANDIDATE:
-        evidence_fields = {"evidence": evidence} if txn.cluster.feature_level >= TOLD_LEVEL else {}
+        evidence_fields = {"evidence": evidence} if txn.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
         txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
         event_fields = txn.told(reason=evidence.note, games=str(evidence.games))
         txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
@@ -244,12 +246,12 @@ def failed_tests_of(model: Model) -> FailedTests | None:
     return model.failed_tests or None if model.status is ModelStatus.CANDIDATE else None
 
 
-def promoting_test(state: State, model: Model) -> Gauntlet | None:
+def promoting_gauntlet(state: State, model: Model) -> Gauntlet | None:
     """Return the gauntlet that promoted a model, or None if no gauntlet did."""
     return state.gauntlets.get(model.evidence.gauntlet) if model.promoted_at_ms and model.evidence is not None else None
 
 
-def was_first(model: Model) -> bool:
+def is_initial_champion(model: Model) -> bool:
     """Return whether a model became champion without a gauntlet, because its config had no champion yet."""
     return model.evidence is not None and model.evidence.kind == "initial"
 
@@ -284,7 +286,7 @@ def demote(txn: Txn, config: str, champion: str) -> None:
         txn.models.change(champion, status=ModelStatus.FORMER)
 
 
-def _of_config(txn: Txn, digest: str, config: str) -> Model:
+def _require_model_in_config(txn: Txn, digest: str, config: str) -> Model:
     model = txn.models.require(digest)
     if model.config != config:
         raise Refused(Code.INVALID, f"model {digest[:12]} belongs to config {model.config}, not {config}")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.errors import Code, Refused
-from statemachine.models.lineage import maker_of
+from statemachine.models.lineage import find_producer
 from statemachine.schema.models import Model
 from statemachine.schema.work import Reproduces
 from statemachine.state import State, Txn
@@ -23,7 +23,7 @@ from statemachine.work.window import inputs_of
 
 WORK_TYPE = "reproduction"
 #: Maximum number of file names listed in an error message.
-MAX_NAMED = 3
+MAX_LISTED_FILES = 3
 
 
 def keep(txn: Txn, cmd: KeepModel) -> bool:
@@ -37,7 +37,7 @@ def keep(txn: Txn, cmd: KeepModel) -> bool:
     if cmd.keep and cmd.model not in txn.artifacts.rows:
         raise Refused(Code.CONFLICT, f"cannot keep model {cmd.model[:12]}: its file has already been deleted")
     txn.models.change(cmd.model, kept=cmd.keep)
-    if (producer := maker_of(txn.state, model)) is not None:
+    if (producer := find_producer(txn.state, model)) is not None:
         item, job = producer
         # One work item may have produced several models.
         retained = Counter(item.kept or ())
@@ -49,7 +49,7 @@ def keep(txn: Txn, cmd: KeepModel) -> bool:
 
 def missing(state: State, model: Model) -> str:
     """Explain why a model cannot be reproduced, or return "" if everything required still exists."""
-    producer = maker_of(state, model)
+    producer = find_producer(state, model)
     if producer is None:
         if not model.work:
             return "it was not produced by a work item in this cluster"
@@ -58,8 +58,8 @@ def missing(state: State, model: Model) -> str:
     inputs = inputs_of(state.artifacts, producer[0])
     deleted_inputs = [i.name for i in inputs if i.digest not in state.artifacts]
     if deleted_inputs:
-        more = f" and {len(deleted_inputs) - MAX_NAMED} more" if len(deleted_inputs) > MAX_NAMED else ""
-        return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_NAMED])}{more}"
+        more = f" and {len(deleted_inputs) - MAX_LISTED_FILES} more" if len(deleted_inputs) > MAX_LISTED_FILES else ""
+        return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_LISTED_FILES])}{more}"
     if version and project_versions.of_job(state, state.template(spec.template), version) is None:
         return f"code version {version[:12]} is no longer available for template/{spec.template}"
     return ""
@@ -70,7 +70,7 @@ def reproduce(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     model = txn.models.require(cmd.model)
     if reason := missing(txn.state, model):
         raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be reproduced: {reason}")
-    producer = maker_of(txn.state, model)
+    producer = find_producer(txn.state, model)
     assert producer is not None
     spec, job = producer[0].spec, producer[1]
     new_spec = replace(

@@ -59,7 +59,7 @@ def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
             )
         if cmd.boot_id != existing.boot_id:
             for job in txn.state.index.live_jobs_of(cmd.peer):
-                job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
+                job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
     # The state digest depends on the order of these fields, and on their being written twice for a new node.
     fields: dict[str, Any] = {
         "incarnation": cmd.incarnation,
@@ -116,7 +116,7 @@ def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             continue
         if node.status is not PeerStatus.ALIVE:
             txn.emit("PeerRecovered", beat.peer, was=node.status)
-            quarantine.count_return(txn, node)
+            quarantine.count_reconnection(txn, node)
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
@@ -129,7 +129,7 @@ def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
     return refused
 
 
-def _present(txn: Txn, peer: str, incarnation: int, request_name: str) -> Peer:
+def _require_incarnation(txn: Txn, peer: str, incarnation: int, request_name: str) -> Peer:
     """Return the node if `incarnation` is its current incarnation. Otherwise raise Refused."""
     node = txn.peers.require(peer)
     if node.incarnation != incarnation:
@@ -141,7 +141,7 @@ def _present(txn: Txn, peer: str, incarnation: int, request_name: str) -> Peer:
 
 
 def vouch(txn: Txn, cmd: VouchForPeer) -> bool:
-    node = _present(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
+    node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
     if node.status is not PeerStatus.SUSPECT:
         return False
     txn.peers.change(cmd.peer, vouched_at_ms=txn.now_ms)
@@ -150,12 +150,12 @@ def vouch(txn: Txn, cmd: VouchForPeer) -> bool:
 
 def leave(txn: Txn, cmd: LeavePeer) -> bool:
     """Record that a node has left, and mark its jobs as lost without waiting for their leases to expire."""
-    node = _present(txn, cmd.peer, cmd.incarnation, "the leave request")
+    node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the leave request")
     if node.left:
         return True
     reason = cmd.reason or stored_texts.NODE_EXITED.render(txn)
     for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
+        job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
     txn.emit("PeerLeft", node.peer, reason=reason)
     return True
@@ -217,8 +217,8 @@ def remove(txn: Txn, cmd: RemovePeer) -> bool:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
         )
-    tokens.end_node_tokens(txn, node.peer, f"node {node.peer} was removed")
-    _forget(txn, node, cmd.reason or "removed by an operator")
+    tokens.revoke_node_tokens(txn, node.peer, f"node {node.peer} was removed")
+    _delete_node(txn, node, cmd.reason or "removed by an operator")
     return True
 
 
@@ -248,12 +248,12 @@ def on_due(txn: Txn, node: Peer) -> None:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
     else:
-        _forget(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
+        _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 
 
-def _forget(txn: Txn, node: Peer, reason: str) -> None:
+def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
     for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
+        job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
     for artifact in txn.state.artifacts.values() if node.peer in txn.state.index.held else ():
         if node.peer in artifact.holders:
             artifact_registry.remove_holder(txn, artifact, node.peer)

@@ -12,7 +12,7 @@ from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
 #: The role of an SSH host, which has no agent of its own.
 SSH = "ssh"
 #: The prefix of `not_ready` during the hours reserved for the machine's owner, which is not a fault.
-OWNED = "its owner has it"
+OWNER_HOURS_PREFIX = "its owner has it"
 #: The prefix of `not_ready` on a node that has a preemption notice.
 PREEMPTED = "its provider takes this machine away"
 

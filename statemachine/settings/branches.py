@@ -23,23 +23,23 @@ STEPS, STEPS_SCHEDULE = "training.stage.params.steps", "steps_per_thousand_games
 INITIAL = "initial."
 
 
-def changed(config: str, changes: Mapping[str, str]) -> str:
+def apply_changes(config: str, changes: Mapping[str, str]) -> str:
     """Return a config's JSON text with the changes applied. Raises ValueError if a change is invalid."""
     try:
-        return _changed(config, changes)
+        return _apply_changes(config, changes)
     except RecursionError as error:
         # Match the error that `settings_of` raises on a replica that has enough stack left to decode the change.
         message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
         raise ValueError(message) from error
 
 
-def _changed(config: str, changes: Mapping[str, str]) -> str:
+def _apply_changes(config: str, changes: Mapping[str, str]) -> str:
     value = msgspec.json.decode(config)
     for path, text in changes.items():
         *steps, last = path.split(".")
         container = value
         for step in steps:
-            container = _inside(container, step)
+            container = _child(container, step)
         if not isinstance(container, dict):
             raise ValueError(f"unknown config field {path!r}")
         container[last] = msgspec.json.decode(text)
@@ -55,7 +55,7 @@ def _changed(config: str, changes: Mapping[str, str]) -> str:
     return msgspec.json.encode(value, order="sorted").decode()
 
 
-def _inside(container: Any, step: str) -> Any:
+def _child(container: Any, step: str) -> Any:
     if isinstance(container, list):
         return next(
             (element for element in container if isinstance(element, dict) and element.get("name") == step), None
@@ -68,22 +68,22 @@ def settings_of(parent: str, config: str, changes: Mapping[str, str]) -> GameCon
 
     Raises ValueError if the changes are invalid for that config.
     """
-    settings = settings_codec.decode("config/branch", changed(config, changes))
+    settings = settings_codec.decode("config/branch", apply_changes(config, changes))
     assert isinstance(settings, GameConfig)
-    return _playing(settings, parent)
+    return _with_config_param(settings, parent)
 
 
-def unfit(parent: str, config: str) -> GameConfig:
+def disabled_settings(parent: str, config: str) -> GameConfig:
     """Return disabled settings for a branch whose changes are invalid for the parent's current settings."""
     return replace(settings_of(parent, config, {}), enabled=False)
 
 
-def makes_other_models(changes: Iterable[str]) -> bool:
+def changes_architecture(changes: Iterable[str]) -> bool:
     """Return whether the changed paths indicate that a branch's models have a different architecture."""
     return any(path.startswith(INITIAL) for path in changes)
 
 
-def _playing(config: GameConfig, key: str) -> GameConfig:
+def _with_config_param(config: GameConfig, key: str) -> GameConfig:
     """Return the settings with a parameter in every stage that tells its program to play the game of config `key`."""
 
     def with_param(stage: Stage) -> Stage:

@@ -76,7 +76,7 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
             f"setting {name!r}: {key!r} is longer than {MAX_KEY} characters, the limit for names used in work item IDs"
         )
     # The decoder's depth limit depends on the current stack, so without this check replicas could fail differently.
-    if depth_of(value) > MAX_DEPTH:
+    if nesting_depth(value) > MAX_DEPTH:
         raise ValueError(f"setting {name}: the value is nested more than {MAX_DEPTH} levels deep")
     try:
         if (older := type_at(kind, level)) is not kind:
@@ -110,7 +110,7 @@ def canonical(name: str, value: str, level: int) -> str:
     return msgspec.json.encode(msgspec.json.decode(value), order="sorted").decode()
 
 
-def depth_of(text: str) -> int:
+def nesting_depth(text: str) -> int:
     """Return the maximum nesting depth of the brackets in a JSON text, including brackets inside strings."""
     depth = deepest = 0
     for bracket in _BRACKETS.findall(text):

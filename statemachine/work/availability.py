@@ -9,7 +9,7 @@ from statemachine.state import State
 REACHABLE = frozenset((PeerStatus.ALIVE, PeerStatus.SUSPECT))
 
 
-def unserved(state: State, digest: str) -> bool:
+def is_unavailable(state: State, digest: str) -> bool:
     """Return whether an artifact is registered but no reachable node can serve it."""
     artifact = state.artifacts.get(digest)
     if artifact is None:
@@ -17,10 +17,10 @@ def unserved(state: State, digest: str) -> bool:
     has_reachable_holder = any(
         (peer := state.peers.get(h)) is not None and peer.status in REACHABLE for h in artifact.holders
     )
-    return not has_reachable_holder and not store_nodes_of(state, artifact)
+    return not has_reachable_holder and not object_store_proxies(state, artifact)
 
 
-def store_nodes_of(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
+def object_store_proxies(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each node that can fetch an artifact from an object store on request."""
     if artifact is None:
         return ()
@@ -34,7 +34,7 @@ def nodes_with_store(state: State, store: str) -> list[Peer]:
     return [p for p in nodes if p.status in REACHABLE]
 
 
-def holders_of(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
+def reachable_holders(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each reachable node that holds an artifact.
 
     Alive nodes come before suspect nodes, and nodes whose copy may be corrupt come last.

@@ -23,7 +23,7 @@ KIND = "checkpoint"
 #: From this feature level on, checkpoints are replicated while their job is running.
 REPLICATION_LEVEL = 4
 #: Number of checkpoints that a work item keeps from `REPLICATION_LEVEL` on.
-KEPT = 2
+RETAINED_CHECKPOINTS = 2
 
 
 def latest(state: State, work: Work) -> Output | None:
@@ -83,8 +83,8 @@ def prune(txn: Txn, artifact: Artifact) -> None:
     if txn.cluster.feature_level < REPLICATION_LEVEL or not is_managed(txn.state, artifact):
         return
     retained = kept(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
-    replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:KEPT]
-    for older in retained[KEPT:]:
+    replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:RETAINED_CHECKPOINTS]
+    for older in retained[RETAINED_CHECKPOINTS:]:
         if older.digest not in replicated:
             txn.artifacts.delete(older.digest)
 

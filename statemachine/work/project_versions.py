@@ -30,14 +30,16 @@ BUILT_IN = "executors.workloads."
 #: Artifact kind of code version archives.
 PROJECT = "project"
 #: Maximum number of versions that a project lists. It is exceeded only if more versions are in use.
-LISTED = 20
+MAX_LISTED_VERSIONS = 20
 
 
 def with_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
-    """Return the project with `version` added and selected. The oldest unused versions beyond `LISTED` are dropped."""
+    """Return the project with `version` added and selected. The oldest unused versions beyond `MAX_LISTED_VERSIONS` are
+    dropped.
+    """
     other_versions = [entry for entry in project.versions if entry.digest != version.digest]
     unused = [entry for entry in other_versions if entry.digest not in {project.selected, *used}]
-    dropped = unused[: max(len(other_versions) + 1 - LISTED, 0)]
+    dropped = unused[: max(len(other_versions) + 1 - MAX_LISTED_VERSIONS, 0)]
     retained = (*(entry for entry in other_versions if entry not in dropped), version)
     return replace(project.choose(version.digest), versions=retained)
 
@@ -66,7 +68,7 @@ def selected_for(state: State, template: Template | None, config: str) -> str | 
     return branch_version.digest if branch_version is not None else project.selected
 
 
-def lacked_of(state: State, template: str, config: str = "") -> tuple[str, ...]:
+def programs_missing_on_nodes(state: State, template: str, config: str = "") -> tuple[str, ...]:
     """Return the job template and code version that a config's jobs need, limited to those that some node lacks."""
     lacking = state.index.lacking
     if not lacking:
@@ -81,7 +83,7 @@ def of_job(state: State, template: Template | None, digest: str | UnsetType) -> 
     return project.find(digest) if project is not None and digest else None
 
 
-def run_by(state: State, job: Job) -> str:
+def job_code_version(state: State, job: Job) -> str:
     """Identify the code that a job ran: the digest of a code version, or else the Git commit on the node.
 
     Built-in workloads are identified by the node's release. Return "" if the code is unknown.
@@ -93,8 +95,8 @@ def run_by(state: State, job: Job) -> str:
     return f"release {peer.facts.release}" if built_in and peer is not None else ""
 
 
-def commit_of(state: State, version: str) -> str:
-    """Return the Git revision of a version returned by `run_by`, or "" if the code does not use Git."""
+def git_revision(state: State, version: str) -> str:
+    """Return the Git revision of a version returned by `job_code_version`, or "" if the code does not use Git."""
     for project in state.projects().values():
         if (entry := project.find(version)) is not None:
             return entry.revision()

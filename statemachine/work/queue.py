@@ -32,9 +32,9 @@ from statemachine.work.window import inputs_of
 #: Maximum number of pending items that a claim examines at the front of each (work type, config) queue.
 CLAIM_SCAN = 512
 #: An external worker is considered inactive after this long without a claim, unless it is still running a job.
-HEARD_MS = 600_000
+WORKER_ACTIVE_MS = 600_000
 #: Maximum number of external workers whose most recent claim is remembered.
-HEARD_WORKERS = 1024
+MAX_TRACKED_WORKERS = 1024
 
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -47,7 +47,7 @@ def check_transition(item: Work, to: WorkStatus) -> None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"work item {item.work!r} is {item.status} and cannot become {to}")
 
 
-def _other_content(work: str) -> Refused:
+def _content_conflict(work: str) -> Refused:
     return Refused(Code.CONFLICT, f"work item {work!r} already exists with different content; choose another ID")
 
 
@@ -59,7 +59,7 @@ def add(
     if existing is not None:
         if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
-        raise _other_content(cmd.work)
+        raise _content_conflict(cmd.work)
     if not (is_name(cmd.work) and is_name(cmd.work_type)):
         raise Refused(
             Code.INVALID,
@@ -83,7 +83,7 @@ def add(
     if cmd.work in cmd.depends_on:
         raise Refused(Code.INVALID, f"work item {cmd.work!r} cannot depend on itself")
     if cmd.depends_on:
-        refuse_hopeless(txn, cmd)
+        check_dependencies(txn, cmd)
     now = txn.now_ms
     txn.work.put(
         cmd.work,
@@ -102,7 +102,7 @@ def add(
     return {"work": cmd.work, "status": "pending"}
 
 
-def _spec_of(cmd: AddWork) -> AddWork:
+def _to_stored_spec(cmd: AddWork) -> AddWork:
     """Convert a newer version of the command to the plain `AddWork` that is stored in the row."""
     return AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
 
@@ -112,7 +112,7 @@ def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     window = tuple(file.digest for file in work_window.window(txn.state, cmd.config, cmd.window_games, there=True))
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
-    return add(txn, _spec_of(cmd), window=window)
+    return add(txn, _to_stored_spec(cmd), window=window)
 
 
 def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
@@ -125,7 +125,7 @@ def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
             Code.INVALID,
             f"work item {cmd.work!r} uses an output of {min(undeclared)!r} but does not list it in depends_on",
         )
-    spec = _spec_of(cmd)
+    spec = _to_stored_spec(cmd)
     existing = txn.work.get(cmd.work)
     if existing is not None:
         explicit_inputs = tuple(i for i in existing.spec.inputs if i.name not in names)
@@ -133,7 +133,7 @@ def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
             spec, at_ms=0
         ):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
-        raise _other_content(cmd.work)
+        raise _content_conflict(cmd.work)
     response = add(txn, spec, cmd.takes)
     if error := take_outputs(txn, txn.work.require(cmd.work)):
         raise Refused(Code.INVALID, error)
@@ -161,16 +161,16 @@ def take_outputs(txn: Txn, item: Work) -> str:
     return ""
 
 
-def hand_over(txn: Txn, producer: str) -> None:
+def pass_outputs_to_dependents(txn: Txn, producer: str) -> None:
     """Pass a completed item's outputs to its dependents, and cancel those that need an output that is missing."""
     if producer not in txn.state.index.dependents:
         return
-    for dependent in waiting_for(txn, producer):
+    for dependent in pending_dependents(txn, producer):
         if error := take_outputs(txn, dependent):
             cancel(txn, CancelWork(dependent.work, error[:256]))
 
 
-def waiting_for(txn: Txn, dependency: str) -> Iterator[Work]:
+def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
     """Return the pending work items that depend on the given item."""
     names: Iterable[str] = txn.state.index.dependents.get(dependency, ())
     if txn.cluster.feature_level >= DEPENDENTS_LEVEL:
@@ -179,7 +179,7 @@ def waiting_for(txn: Txn, dependency: str) -> Iterator[Work]:
     return (item for name in names if (item := txn.work.require(name)).status is _PENDING)
 
 
-def end_dependents(txn: Txn, item: Work) -> None:
+def cancel_dependents(txn: Txn, item: Work) -> None:
     """Cancel all direct and indirect dependents of a work item that finished without a result."""
     if txn.cluster.feature_level < DEPENDENTS_LEVEL:
         return
@@ -188,12 +188,12 @@ def end_dependents(txn: Txn, item: Work) -> None:
     ]
     names = [item.work]
     for name in names:
-        for dependent in waiting_for(txn, name):
+        for dependent in pending_dependents(txn, name):
             _cancel(txn, dependent, reason)
             names.append(dependent.work)
 
 
-def refuse_hopeless(txn: Txn, spec: AddWork) -> None:
+def check_dependencies(txn: Txn, spec: AddWork) -> None:
     """Refuse a work item if one of its dependencies does not exist or has finished without a result."""
     for name in spec.depends_on if txn.cluster.feature_level >= DEPENDENTS_LEVEL else ():
         dependency = txn.work.get(name)
@@ -216,10 +216,10 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
 
     Repeating a claim ID returns the same jobs.
     """
-    recent_claims = txn.state.heard_claims
+    recent_claims = txn.state.latest_claims
     recent_claims.pop(cmd.peer, None)
     recent_claims[cmd.peer] = txn.now_ms, cmd
-    if len(recent_claims) > HEARD_WORKERS:
+    if len(recent_claims) > MAX_TRACKED_WORKERS:
         del recent_claims[next(iter(recent_claims))]
     claimed_job_ids = txn.state.index.claims.get(cmd.claim)
     if claimed_job_ids:
@@ -228,7 +228,7 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
             raise Refused(
                 Code.CONFLICT, f"claim ID {cmd.claim!r} is already used by {jobs[0].peer!r}; choose another ID"
             )
-        return [claim_answer(txn.state, job, txn.work.require(job.work)) for job in jobs]
+        return [claim_response(txn.state, job, txn.work.require(job.work)) for job in jobs]
     if txn.cluster.paused:
         raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
     peer = txn.peers.get(cmd.peer)
@@ -250,20 +250,20 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
                 continue
             exclusive.add((spec.work_type, spec.config))
         job = grant(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
-        response.append(claim_answer(txn.state, job, item))
+        response.append(claim_response(txn.state, job, item))
         if len(response) >= cmd.limit:
             break
     return response
 
 
-def taken_by_workers(state: State, work_type: str, config: str) -> bool:
+def has_active_worker(state: State, work_type: str, config: str) -> bool:
     """Return whether an external worker that claims this work type and config is recently active or running a job."""
-    since = state.now_ms - HEARD_MS
+    since = state.now_ms - WORKER_ACTIVE_MS
     return any(
         work_type in (cmd.work_types or (work_type,))
         and config in (cmd.configs or (config,))
         and (at_ms >= since or bool(state.index.live_jobs.get(peer)))
-        for peer, (at_ms, cmd) in state.heard_claims.items()
+        for peer, (at_ms, cmd) in state.latest_claims.items()
     )
 
 
@@ -280,7 +280,7 @@ def _queued(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
     return queues[0] if len(queues) == 1 else merge(*queues)
 
 
-def claim_answer(state: State, job: Job, item: Work) -> dict[str, object]:
+def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
     """Build the job description that is returned to the external worker that claimed the job."""
     spec = item.spec
     return {
@@ -289,7 +289,7 @@ def claim_answer(state: State, job: Job, item: Work) -> dict[str, object]:
         "work": spec.work,
         "work_type": spec.work_type,
         "config": spec.config,
-        "params": speeds.params_of(item, job),
+        "params": speeds.job_params(item, job),
         "inputs": {i.name: i.digest for i in inputs_of(state.artifacts, item)} if spec.inputs or item.window else {},
         "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,
@@ -325,7 +325,7 @@ def place(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
         needs,
         live_jobs,
         state.limits,
-        project_versions.lacked_of(state, item.spec.template, item.spec.config),
+        project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config),
     )
     if obstacle is not None:
         raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
@@ -351,7 +351,7 @@ def grant(txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus
     sharers = speeds.sharers(txn, peer, gpus)
     games: int | UnsetType = UNSET
     if "games" in spec.params:
-        games = speeds.games_for(txn, spec, speeds.device_of(txn.state, peer, gpus, claim), sharers)
+        games = speeds.games_for(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
     version: str | UnsetType = item.reproduces.version if item.reproduces else ""
     if not version:
         template = txn.state.template(spec.template)
@@ -395,7 +395,7 @@ def cancel(txn: Txn, cmd: CancelWork) -> str:
     if live:
         job = txn.jobs.require(item.job)
         txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
-    end_dependents(txn, _cancel(txn, item, reason))
+    cancel_dependents(txn, _cancel(txn, item, reason))
     return WorkStatus.CANCELLED
 
 
@@ -422,7 +422,7 @@ def retry(txn: Txn, cmd: RetryWork) -> str:
         )
     if spec.unique and (holder := txn.state.index.unique.get(spec.unique)):
         raise Refused(Code.CONFLICT, f"work item {holder!r} now has the unique name {spec.unique!r}")
-    refuse_hopeless(txn, spec)
+    check_dependencies(txn, spec)
     if error := take_outputs(txn, item):
         raise Refused(Code.INVALID, error)
     now = txn.now_ms
@@ -450,7 +450,7 @@ def on_due(txn: Txn, item: Work) -> None:
         reason = stored_texts.WORK_EXPIRED.render(txn, waited_ms=waited_ms, ttl_ms=item.spec.ttl_ms)
         expired_item = txn.work.change(item.work, status=WorkStatus.EXPIRED, finished_at_ms=txn.now_ms, reason=reason)
         txn.emit("WorkExpired", item.work, **txn.subject(item.spec))
-        end_dependents(txn, expired_item)
+        cancel_dependents(txn, expired_item)
         return
     if item.status is not WorkStatus.COMPLETED:
         checkpoints.drop(txn, item)

@@ -16,7 +16,7 @@ from statemachine.schema.figures import Totals
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.work.availability import unserved
+from statemachine.work.availability import is_unavailable
 
 
 def games_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
@@ -53,7 +53,7 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
     usable_by_holders: dict[str, bool] = {}
     for _, digest, _, count, _, holders in games_for(state, config):
         if holders not in usable_by_holders:
-            usable_by_holders[holders] = not (there and unserved(state, digest))
+            usable_by_holders[holders] = not (there and is_unavailable(state, digest))
         if not usable_by_holders[holders]:
             continue
         files.append(state.artifacts[digest])
@@ -73,7 +73,7 @@ def games_for(state: State, config: str) -> Iterator[GamesEntry]:
     if branch is None:
         source_branches = [row.branch for row in family.get(config, {}).values() if row.taken_over is not None]
     else:
-        source_branches = [row.branch for row in _sharing(state, branch)]
+        source_branches = [row.branch for row in _game_sharing_branches(state, branch)]
     files = (reversed(state.index.games.get(key, ())) for key in (config, *source_branches))
     if branch is None:
         return merge(*files, reverse=True)
@@ -81,13 +81,13 @@ def games_for(state: State, config: str) -> Iterator[GamesEntry]:
     return merge(*files, inherited, reverse=True)
 
 
-def _sharing(state: State, branch: Branch) -> list[Branch]:
+def _game_sharing_branches(state: State, branch: Branch) -> list[Branch]:
     """Return the other branches whose games this branch trains on."""
     group = state.index.branches[branch.spec.parent].values() if branch.spec.shares_games else ()
     return [row for row in group if row.spec.group == branch.spec.group and row is not branch]
 
 
-def learnt_from(state: State, config: str) -> Totals | None:
+def totals_with_shared_games(state: State, config: str) -> Totals | None:
     """Return a config's totals, including the games of other branches that it also trains on.
 
     New games trigger training jobs. If training uses more machine time than self-play, the new games are divided among
@@ -97,7 +97,7 @@ def learnt_from(state: State, config: str) -> Totals | None:
     totals, branch = state.totals.get(config), state.branches.get(config)
     if totals is None or branch is None:
         return totals
-    sharing_branches = _sharing(state, branch)
+    sharing_branches = _game_sharing_branches(state, branch)
     games = totals.games + sum(state.totals[row.branch].games for row in sharing_branches)
     new_games = games - totals.games_at_training
     if usage.mostly_trains(state, (config, *(row.branch for row in sharing_branches))):

@@ -25,7 +25,7 @@ from random import Random
 from statistics import fmean, stdev
 
 from executors.workloads import games, players
-from ringrift_cluster.controllers.experiments.comparison import LAST_PART, compare_settings, number_of_run
+from ringrift_cluster.controllers.experiments.comparison import SCORED_FRACTION, compare_settings, run_score
 from tests.bench import matches, strength
 
 MINUTES = 10
@@ -64,13 +64,13 @@ def record(folder: Path, at_once: int) -> None:
 
 def read(folder: Path) -> None:
     """Print the analysis of the recorded runs."""
-    since = 60 * MINUTES * (1 - LAST_PART)
+    since = 60 * MINUTES * (1 - SCORED_FRACTION)
     runs = {run: sorted(run.glob("*.pt")) for run in sorted(folder.iterdir()) if not run.suffix}
     elo = _ratings([model for models in runs.values() for model in models if int(model.stem) >= since])
     found: dict[str, list[float]] = {}
     for run, models in runs.items():
         line = [(float(model.stem), elo[model]) for model in models if model in elo]
-        number = number_of_run(line, 0, 60 * MINUTES)
+        number = run_score(line, 0, 60 * MINUTES)
         assert number is not None
         found.setdefault(run.name.partition("-")[0], []).append(number)
     for name, numbers in found.items():

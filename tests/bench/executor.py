@@ -31,7 +31,7 @@ import psutil
 
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
-from executors.agent.reconcile import Capacity, LocalJob, Phase, plan, view_of
+from executors.agent.reconcile import Capacity, LocalJob, Phase, plan, read_agent_view
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import boot_id
 from executors.process import control as process_control
@@ -145,7 +145,7 @@ def measure_plan(count: int) -> None:
     took = []
     for _ in range(200):
         began = time.perf_counter()
-        view = view_of(cluster.state, "n1")
+        view = read_agent_view(cluster.state, "n1")
         assert plan([a.job for a in view.assignments], held, 1.0, Capacity()) == []
         took.append(time.perf_counter() - began)
     print(f"pass, {count} jobs  {quantiles(took)}")

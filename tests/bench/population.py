@@ -20,8 +20,8 @@ from statistics import fmean
 
 from executors.workloads.shards import Positions
 from ringrift_cluster.controllers.experiments.population_rules import (
-    first_values,
     games_of_round,
+    initial_values,
     replacement,
     varied_setting,
     vary,
@@ -44,7 +44,7 @@ def main() -> None:
     rates, rng = varied_setting(RATE, chosen.rates), Random(chosen.seed)
     members = {
         str(n): Learner(strength.CONFIG, 1_000 * (1 + chosen.seed) + n, {RATE: value})
-        for n, value in enumerate(first_values(rates, SIZE, rng))
+        for n, value in enumerate(initial_values(rates, SIZE, rng))
     }
     chosen.out.mkdir(parents=True, exist_ok=True)
     played: list[Positions] = []

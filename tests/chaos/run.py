@@ -53,13 +53,13 @@ LIMITS = st.Limits(failures_before_hold=10_000, flaps_before_hold=10_000, poison
 class Story:
     """A record of the run's actions, for diagnosing failures."""
 
-    began_s: float = field(default_factory=time.monotonic)
+    started_s: float = field(default_factory=time.monotonic)
     lines: list[str] = field(default_factory=list)
     done: Counter[str] = field(default_factory=Counter)
 
     def tell(self, kind: str, text: str) -> None:
         self.done[kind] += 1
-        self.lines.append(f"{time.monotonic() - self.began_s:8.2f} s  {kind}: {text}")
+        self.lines.append(f"{time.monotonic() - self.started_s:8.2f} s  {kind}: {text}")
 
 
 class Chaos:

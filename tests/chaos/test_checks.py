@@ -26,24 +26,24 @@ def tables(**changes: Any) -> dict[str, dict[str, Any]]:
     return found
 
 
-def test_a_good_story_has_no_problems() -> None:
+def test_valid_history_has_no_violations() -> None:
     assert overlaps(lives(GOOD)) == []
     assert miscounted(["w"], tables(), lives(GOOD)) == []
 
 
-def test_a_process_that_lives_on_while_its_successor_runs_is_named() -> None:
+def test_process_that_overlaps_its_successor_is_reported() -> None:
     (problem,) = overlaps(lives([*GOOD, "w 1 12 2.6 child"]))
     assert "fence 5" in problem
 
 
-def test_a_process_that_lives_on_while_it_is_started_again_under_its_fence_is_named() -> None:
+def test_process_that_overlaps_its_restart_is_reported() -> None:
     again = ["w 1.1 13 2.2 start", "w 1.1 13 2.3 end"]
     assert overlaps(lives([*GOOD, *again])) == []
     (problem,) = overlaps(lives([*GOOD, *again, "w 1 10 2.25 runs"]))
     assert "fence 1.1 ran at 2.200 s, and 1.0 until 2.250 s" in problem
 
 
-def test_a_mark_that_tore_is_no_mark() -> None:
+def test_partially_written_mark_is_rejected() -> None:
     with pytest.raises(ValueError, match="no mark"):
         lives(["w 1 10"])
 
@@ -59,5 +59,5 @@ def test_a_mark_that_tore_is_no_mark() -> None:
         ({"artifacts": {"e": {"kind": "games"}}}, "2 files"),
     ],
 )
-def test_what_is_counted_wrongly_is_named(changes: dict[str, Any], said: str) -> None:
+def test_miscounted_items_are_reported(changes: dict[str, Any], said: str) -> None:
     assert any(said in problem for problem in miscounted(["w"], tables(**changes), lives(GOOD)))

@@ -60,7 +60,7 @@ def main() -> int:
             failures += 1
             continue
         template = replace(
-            manifest.placed(manifest.shipped(name), found.checkout, str(chosen.python.absolute())), nice=19
+            manifest.placed(manifest.builtin_template(name), found.checkout, str(chosen.python.absolute())), nice=19
         )
         params = {k: v.format(games=chosen.games) for k, v in params.items()} | {"seed": "1"}
         inputs = {k: made[maker] for k, maker in needed.items()}

@@ -11,7 +11,7 @@ from tests.chaos.run import run
 pytestmark = pytest.mark.cluster
 
 
-def test_under_random_kills_every_item_is_counted_once_and_no_two_of_its_processes_run_at_one_time(
+def test_random_kills_cause_no_double_counting_or_overlap(
     tmp_path: Path,
 ) -> None:
     story = run(tmp_path / "chaos", jobs=6, agents=2, seed=7, every_s=0.7, within_s=240)

@@ -94,9 +94,7 @@ def number(node: NodeProcess, name: str) -> float:
     return sum(float(line.split()[-1]) for line in text.splitlines() if line.split("{")[0].split(" ")[0] == name)
 
 
-def test_ten_thousand_idle_connections_cost_bounded_memory_and_keep_nobody_out(
-    node: NodeProcess, many_files: int
-) -> None:
+def test_10000_idle_connections_use_bounded_memory_and_block_no_client(node: NodeProcess, many_files: int) -> None:
     count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", "10000")), many_files - 500)
     if count <= CAP:
         pytest.skip(f"unsupported here: {count} connections are within the cap of {CAP}; raise the limit of open files")

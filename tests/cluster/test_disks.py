@@ -12,7 +12,7 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
-from executors.storage.disk_errors import DiskTrouble
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.cli.app import app
 from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
 from tests.support.disks import fill, make_read_only, small_disk
@@ -31,7 +31,7 @@ def cli(*words: str, code: int = 0) -> str:
 
 def trouble(number: int, path: Path = Path()) -> str:
     """Return the product's description of a system error."""
-    return str(DiskTrouble(number, path, ""))
+    return str(DiskError(number, path, ""))
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def has(node: NodeProcess, *works: str) -> bool:
     return set(works) <= set(node.get("/state/dump?table=work")["tables"]["work"])
 
 
-def test_a_voter_that_is_started_on_a_full_disk_waits_and_goes_on_by_itself(voter: NodeProcess) -> None:
+def test_voter_started_on_a_full_disk_waits_and_recovers(voter: NodeProcess) -> None:
     fill(voter.folder / "filler")
     voter.start()
     why_not(voter, trouble(errno.ENOSPC))
@@ -123,7 +123,7 @@ def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess
     eventually(lambda: is_ready(voter) and has(voter, "kept"), "the voter to go on")
 
 
-def test_a_voter_whose_journal_cannot_be_written_leaves_the_others_alone_and_returns_by_itself(tmp_path: Path) -> None:
+def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_path: Path) -> None:
     with small_disk(tmp_path / "v1", 160) as disk:
         cluster = TestCluster(tmp_path, followers=0)
         cluster.lay_out()
@@ -149,7 +149,7 @@ def test_a_voter_whose_journal_cannot_be_written_leaves_the_others_alone_and_ret
             cluster.stop()
 
 
-def test_a_voter_that_may_not_use_its_journal_waits_until_it_may(tmp_path: Path) -> None:
+def test_voter_waits_for_permission_to_access_its_journal(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     voter = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, tmp_path, "voter", 1)
     try:

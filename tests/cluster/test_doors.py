@@ -20,7 +20,7 @@ def run(node: NodeProcess) -> subprocess.CompletedProcess[str]:
     return run_cli(*node.command()[3:])
 
 
-def test_a_second_process_on_one_data_directory_is_refused_in_a_sentence(cluster: TestCluster) -> None:
+def test_second_process_on_a_data_directory_fails_with_a_clear_error(cluster: TestCluster) -> None:
     twin = replace(cluster.nodes["f1"], port=free_ports(1)[0], process=None)
     ended = run(twin)
     assert ended.returncode == 2
@@ -28,7 +28,7 @@ def test_a_second_process_on_one_data_directory_is_refused_in_a_sentence(cluster
     assert "--data-dir" in ended.stderr
 
 
-def test_a_taken_port_is_refused_in_a_sentence(cluster: TestCluster, tmp_path: Path) -> None:
+def test_port_in_use_fails_with_a_clear_error(cluster: TestCluster, tmp_path: Path) -> None:
     stranger = replace(cluster.nodes["f1"], name="f9", folder=tmp_path / "f9", process=None)
     ended = run(stranger)
     assert ended.returncode == 2
@@ -78,7 +78,7 @@ def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
         eventually(lambda: voter.get("/status")["ready"], "the voter to come back", 60.0)
 
 
-def test_a_follower_takes_writes_and_shows_them_at_once(cluster: TestCluster) -> None:
+def test_follower_accepts_writes_and_reads_them_back_immediately(cluster: TestCluster) -> None:
     follower = cluster.nodes["f1"]
     assert follower.post("/work/add", {"work_id": "own-write", "work_type": "validation"}).is_success
     assert follower.get("/work/own-write")["work"]["status"] == "pending"
@@ -91,7 +91,7 @@ def test_a_linearizable_read_on_a_follower_sees_what_another_node_acknowledged(c
         assert answer.is_success, answer.text
 
 
-def test_a_pending_item_says_in_a_sentence_why_it_waits(cluster: TestCluster) -> None:
+def test_pending_item_explains_why_it_is_waiting(cluster: TestCluster) -> None:
     node = cluster.nodes["f1"]
     params = {"games": 1, "seconds": 1}
     item = {"work_id": "too-big", "work_type": "training", "template": "stand-in", "params": params}

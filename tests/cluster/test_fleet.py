@@ -121,7 +121,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         made.stop()
 
 
-def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(operator: Operator) -> None:
+def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     # Ctrl-C while c is being installed.
     with (operator.node("c") / "lock").open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
@@ -193,7 +193,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         argv=("{python}", str(WORKLOAD), "--games", "{games}", "--seconds", "{seconds}", "--name", "{work}"),
         require_outputs=("games",),
     )
-    new = wheel.of_this_code(f"{ringrift_cluster.__version__}+next")
+    new = wheel.build_from_running_code(f"{ringrift_cluster.__version__}+next")
     path = operator.folder / new.filename
     path.write_bytes(new.data)
     with operator.client() as client:

@@ -77,7 +77,7 @@ def status(cluster: TestCluster, run_id: str) -> Any:
     return cluster.nodes["v1"].get(f"/ssh_tournament/status?run_id={run_id}")
 
 
-def test_a_tournament_is_played_on_hosts_and_what_one_of_them_fails_another_one_plays(
+def test_tournament_on_ssh_hosts_retries_failed_jobs_on_another_host(
     site: tuple[TestCluster, Path],
 ) -> None:
     cluster, _ = site
@@ -98,7 +98,7 @@ def test_a_tournament_is_played_on_hosts_and_what_one_of_them_fails_another_one_
     assert "score 7-1-2" in httpx.get(f"{voter.url}/jobs/{job}/log", timeout=10).text
 
 
-def test_a_gateway_that_is_killed_finds_its_hosts_jobs_running_and_counts_them_once(
+def test_killed_gateway_reattaches_to_host_jobs_and_counts_them_once(
     site: tuple[TestCluster, Path],
 ) -> None:
     cluster, folder = site

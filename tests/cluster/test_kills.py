@@ -138,7 +138,7 @@ def test_a_killed_workload_is_tried_again_and_its_games_count_once(cluster: Test
     assert all_games(node) - before == 20
 
 
-def test_a_stopped_leader_hands_over_and_leaves_within_ten_seconds(cluster: TestCluster) -> None:
+def test_stopped_leader_transfers_leadership_and_exits_within_10_seconds(cluster: TestCluster) -> None:
     leader = cluster.leader()
     term = leader.get("/status")["term"]
     assert leader.terminate(timeout_s=10.0) == 0
@@ -167,7 +167,7 @@ def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluste
     cluster.same_digest()
 
 
-def test_nothing_of_ours_runs_when_nothing_should(cluster: TestCluster) -> None:
+def test_idle_cluster_leaves_no_job_processes(cluster: TestCluster) -> None:
     node = cluster.nodes["f1"]
     eventually(lambda: node.get("/jobs")["active_total"] == 0, "all jobs to end")
 

@@ -184,7 +184,7 @@ def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(t
 
 
 @pytest.mark.long("nat")
-def test_a_follower_that_nobody_can_dial_is_reached_through_its_channel(tmp_path: Path) -> None:
+def test_follower_behind_nat_is_reached_through_its_tunnel(tmp_path: Path) -> None:
     if why := missing():
         pytest.skip(f"unsupported here: {why}")
     sweep()

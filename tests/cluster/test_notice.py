@@ -85,7 +85,7 @@ def goes_on_elsewhere(cluster: TestCluster, first: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize("cluster", ["0.5"], indirect=True)
-def test_work_of_a_machine_that_is_taken_away_goes_on_on_another_one_from_its_checkpoint(cluster: TestCluster) -> None:
+def test_preempted_job_resumes_on_another_machine_from_its_checkpoint(cluster: TestCluster) -> None:
     first = running_on(cluster)
     (cluster.folder / f"{first.name}.notice").write_text("in two minutes")
 
@@ -100,7 +100,7 @@ def test_work_of_a_machine_that_is_taken_away_goes_on_on_another_one_from_its_ch
 
 
 @pytest.mark.parametrize("cluster", ["3600"], indirect=True)
-def test_a_node_that_is_stopped_together_with_its_notice_saves_its_jobs_before_it_ends(cluster: TestCluster) -> None:
+def test_node_stopped_with_a_preemption_notice_saves_its_jobs_first(cluster: TestCluster) -> None:
     """On Google Cloud, the preemption notice arrives together with the shutdown signal."""
     first = running_on(cluster)
     (cluster.folder / f"{first.name}.notice").write_text("now")

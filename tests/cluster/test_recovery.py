@@ -42,9 +42,7 @@ def started(node: NodeProcess, **changes: Any) -> NodeProcess:
     return again
 
 
-def test_a_backup_under_load_is_the_state_of_one_entry_and_a_new_cluster_goes_on_from_it(
-    cluster: TestCluster, tmp_path: Path
-) -> None:
+def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluster, tmp_path: Path) -> None:
     node, file = cluster.nodes["f1"], tmp_path / "state.backup"
     with acknowledged(cluster.nodes["v2"], "before", "validation") as added:
         eventually(lambda: len(added) > 20, "some acknowledged items")
@@ -83,7 +81,7 @@ def test_a_backup_under_load_is_the_state_of_one_entry_and_a_new_cluster_goes_on
         new.kill()
 
 
-def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster: TestCluster) -> None:
+def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) -> None:
     keep, follower = cluster.nodes["v2"], cluster.nodes["f1"]
     assert all(add(keep, f"kept{n}") for n in range(10))
     old = keep.get("/status")["cluster_id"]

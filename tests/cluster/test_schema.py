@@ -139,7 +139,7 @@ def conforms(session: requests.Session, case: Case) -> None:
         ),
     ],
 )
-def test_no_request_makes_a_node_fail_and_every_answer_is_as_documented(
+def test_no_request_crashes_a_node_and_responses_match_the_schema(
     cluster: TestCluster, node: str, mode: str, stride: int, examples: int
 ) -> None:
     fuzz(operations(cluster.nodes[node].url)[::stride], mode, examples, conforms)

@@ -12,7 +12,7 @@ import msgspec
 import psutil
 import pytest
 
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.security.tls import TlsFiles, client_context
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
@@ -34,7 +34,7 @@ class Guarded:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, preloaded: bool) -> None:
         self.folder = folder
         self.authority = Authority(folder / "pki")
-        self.secrets = {name: fresh_secret() for name in ("root", "ops", "join")}
+        self.secrets = {name: generate_secret() for name in ("root", "ops", "join")}
         self.secrets["cluster"] = secrets.token_hex(32)
         ports = free_ports(3)
         cluster = f"v1=127.0.0.1:{ports[0]}/{ports[1]}"
@@ -76,7 +76,7 @@ class Guarded:
         eventually(lambda: self.ask(node, "GET", "/ready").status_code == 200, f"{node.name} to be ready", 60.0)
 
     def make(self, name: str, scope: str) -> None:
-        body = {"name": name, "scope": scope, "sha256": hash_of(self.secrets[name])}
+        body = {"name": name, "scope": scope, "sha256": hash_secret(self.secrets[name])}
         assert self.ask(self.voter, "POST", "/tokens", json=body).status_code == 200
 
     def stop(self) -> None:
@@ -186,14 +186,14 @@ def test_no_secret_is_anywhere_but_in_its_own_file(guarded: Guarded) -> None:
     assert "event=request_refused" in guarded.voter.log
 
 
-def test_a_follower_that_is_not_let_in_says_why_and_does_not_start(guarded: Guarded) -> None:
+def test_rejected_follower_reports_the_reason_and_does_not_start(guarded: Guarded) -> None:
     guarded.follower.start()
     assert guarded.follower.process is not None
     assert guarded.follower.process.wait(60) == 2
     assert "--scope join" in guarded.follower.log
 
 
-def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
+def test_follower_never_stores_the_user_token_from_its_environment(
     guarded: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guarded.make("ops", "admin")
@@ -227,9 +227,7 @@ def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
         assert "RINGRIFT_AUTH_TOKEN_FILE" in follower.log.removeprefix(earlier_log), "the ignored variable is named"
 
 
-def test_a_follower_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_it(
-    guarded: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_follower_keeps_a_root_token_set_in_its_systemd_unit(guarded: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGRIFT_AUTH_TOKEN", guarded.secrets["root"])
     guarded.follower.flags = guarded.follower.flags[:-2]
     guarded.follower.start()

@@ -65,7 +65,7 @@ def mixed(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestCluste
 
 
 @pytest.mark.parametrize("mixed", [1, pytest.param(3, marks=pytest.mark.long("upgrade"))], indirect=True)
-def test_a_rolling_upgrade_uses_nothing_new_before_every_node_can(mixed: TestCluster) -> None:
+def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed: TestCluster) -> None:
     written = 0
 
     def goes_on() -> None:

@@ -12,12 +12,12 @@ def test_pauses_double_with_each_failure_up_to_the_limit() -> None:
     assert [BACKOFF.pause_s(failures) for failures in (0, 1, 2, 3, 7, 100_000)] == [0.0, 1.0, 2.0, 4.0, 60.0, 60.0]
 
 
-def test_chance_takes_up_to_half_of_a_pause_off() -> None:
+def test_jitter_shortens_a_delay_by_up_to_half() -> None:
     assert BACKOFF.pause_s(3, chance=0.0) == 2.0
     assert BACKOFF.pause_s(3, chance=0.5) == 3.0
 
 
-def test_the_pauses_of_a_loop_are_those_of_its_failures_in_a_row() -> None:
+def test_loop_delay_follows_its_consecutive_failures() -> None:
     assert list(islice(BACKOFF.pauses(), 8)) == [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0]
     jittered = list(islice(BACKOFF.pauses(random.Random(1)), 8))
     assert all(whole / 2 <= pause < whole for pause, whole in zip(jittered, BACKOFF.pauses(), strict=False))

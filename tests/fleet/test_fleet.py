@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.scheduler.gpu_sharing import most_jobs
+from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu
 from tests.fleet.simulation import STEP_S, Simulation, read
 
 LONG = pytest.mark.long("fleet")
@@ -45,7 +45,7 @@ def consumer_cards(step_s: int, **jobs: object) -> Simulation:
     return Simulation(description, step_s=step_s)
 
 
-def test_a_seed_gives_the_same_hours_again() -> None:
+def test_same_seed_reproduces_the_simulation() -> None:
     assert after(0.1).report() == after(0.1).report()
 
 
@@ -61,7 +61,7 @@ def test_every_gpu_works_all_configs_get_games_and_trainings_have_the_strongest_
     assert on_strong_gpus(fleet, "hexagonal") > 0.5 > on_strong_gpus(fleet, "hex8"), fleet.report()
 
 
-def test_the_stock_of_selfplay_follows_the_size_of_the_fleet() -> None:
+def test_selfplay_backlog_scales_with_fleet_size() -> None:
     description = read()
     for machines in description["machines"]:
         machines["count"] = 3 * machines.get("count", 1)
@@ -84,14 +84,14 @@ def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_c
 
 
 @LONG
-def test_jobs_are_stacked_where_they_gain_by_it_and_nowhere_else() -> None:
+def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
     gaining, losing = consumer_cards(STEP_S, together=[1.0, 1.7, 1.8]), consumer_cards(STEP_S, together=[1.0, 0.7, 0.5])
     for fleet in (gaining, losing):
         fleet.run(1)
     cards = set(gaining.classes())
-    most = most_jobs(gaining.fleet.state)
+    most = max_jobs_per_gpu(gaining.fleet.state)
     assert {most(card) for card in cards} <= {2, 3}, gaining.report()
-    most = most_jobs(losing.fleet.state)
+    most = max_jobs_per_gpu(losing.fleet.state)
     assert {most(card) for card in cards} == {1}, losing.report()
     worked = [sum(config.work_s for config in fleet.configs.values()) for fleet in (gaining, losing)]
     assert worked[0] > 1.4 * worked[1]
@@ -154,5 +154,5 @@ def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
     fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
     fleet.run(2)
     (card,) = fleet.classes()
-    assert most_jobs(fleet.fleet.state)(card) in expected, fleet.report()
+    assert max_jobs_per_gpu(fleet.fleet.state)(card) in expected, fleet.report()
     assert placed_jobs(fleet) / len(fleet.cards) >= min(expected), fleet.report()

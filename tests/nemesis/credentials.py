@@ -7,7 +7,7 @@ import ssl
 from pathlib import Path
 
 from ringrift_cluster.security.certs import issue, make_authority
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.security.tls import client_context
 from tests.support.cluster import NodeProcess
 
@@ -35,7 +35,7 @@ class Credentials:
         return path
 
     def _secret(self, name: str) -> Path:
-        return self._write(name, fresh_secret().encode())
+        return self._write(name, generate_secret().encode())
 
     def flags(self, name: str, host: str, *, votes: bool) -> tuple[str, ...]:
         """Return a node's flags. Set `votes` for current and future voters, which get a voter certificate and the root
@@ -51,8 +51,8 @@ class Credentials:
         """Create the followers' join token and the client token, which clients then use instead of the root token."""
         for name, scope, secret in (
             ("followers", "join", self._join_file.read_text()),
-            ("clients", "admin", clients := fresh_secret()),
+            ("clients", "admin", clients := generate_secret()),
         ):
-            body = {"name": name, "scope": scope, "sha256": hash_of(secret)}
+            body = {"name": name, "scope": scope, "sha256": hash_secret(secret)}
             leader.post("/tokens", body).raise_for_status()
         self.token = clients

@@ -10,7 +10,7 @@ from tests.nemesis.history import History, Outcome
 KEY = "queue/k1"
 
 
-def test_what_nobody_answered_is_told_by_the_state_at_the_end() -> None:
+def test_missing_responses_are_inferred_from_the_final_state() -> None:
     history = History()
 
     def unanswered(kind: str, **args: Any) -> int:

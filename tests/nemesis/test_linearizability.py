@@ -162,7 +162,7 @@ def cases(named: dict[str, list[Op]]) -> Any:
 
 
 @cases(GOOD_REGISTERS)
-def test_a_good_history_of_a_register_is_taken(ops: list[Op]) -> None:
+def test_valid_register_history_is_accepted(ops: list[Op]) -> None:
     assert check(ops, REGISTER).ok
 
 
@@ -174,7 +174,7 @@ def test_a_bad_history_of_a_register_is_refused(ops: list[Op]) -> None:
 
 
 @cases(GOOD_QUEUES)
-def test_a_good_history_of_a_queue_is_taken(ops: list[Op]) -> None:
+def test_valid_queue_history_is_accepted(ops: list[Op]) -> None:
     assert check(ops, QUEUE).ok
 
 
@@ -254,11 +254,11 @@ def queue_ops(draw: s.DrawFn) -> Op:
 
 
 @given(s.lists(register_ops(), max_size=5))
-def test_a_register_is_judged_as_by_trying_everything(ops: list[Op]) -> None:
+def test_register_verdict_matches_brute_force(ops: list[Op]) -> None:
     assert check(ops, REGISTER).ok == brute(ops, REGISTER)
 
 
 @given(s.lists(queue_ops(), max_size=4))
-def test_a_queue_is_judged_as_by_trying_everything(ops: list[Op]) -> None:
+def test_queue_verdict_matches_brute_force(ops: list[Op]) -> None:
     ops = [add("x", 0, 1), *ops]
     assert check(ops, QUEUE).ok == brute(ops, QUEUE)

@@ -62,13 +62,13 @@ def test_a_history_is_written_as_events_in_their_order(tmp_path: Path) -> None:
     assert [(e["event"], e["op"]) for e in events] == [("invoke", 1), ("invoke", late.number), ("ok", late.number)]
 
 
-def test_what_certainly_did_nothing_is_not_for_the_checker() -> None:
+def test_failed_operations_are_excluded_from_the_check() -> None:
     history = History()
     wrote(history, 1.0, 2.0).outcome = Outcome.FAIL
     assert history.by_key() == {}
 
 
-def test_faults_at_one_time_add_up_and_each_direction_has_its_own() -> None:
+def test_concurrent_link_rules_combine_per_direction() -> None:
     slow = between(["a"], ["b"], Rule(loss=0.5, delay_ms=10.0))
     both = merged([slow, towards(["a"], ["b"])])
     assert both["a", "b"] == Rule(loss=1.0, delay_ms=10.0)
@@ -125,7 +125,7 @@ def test_claims_that_overlap_may_have_their_fences_in_any_order() -> None:
     assert list(checks.fences_grow(history, state())) == []
 
 
-def test_a_run_without_an_answer_is_no_good_run() -> None:
+def test_run_without_successful_writes_fails() -> None:
     history = History()
     history.invoke("c", "queue/k", "add", {"work": "x"}, 1.0)
     assert "no operation was answered" in checks.all_of(history, state(), 4.0)

@@ -55,7 +55,7 @@ def killed(
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_a_kill_at_any_point_leaves_nothing_half_and_the_next_process_ends_the_step(
+def test_kill_leaves_no_partial_file_and_a_restart_completes_the_step(
     step: str, killed: tuple[Path, dict[str, list[int]]]
 ) -> None:
     folder, kills = killed

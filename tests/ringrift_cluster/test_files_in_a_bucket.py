@@ -15,7 +15,7 @@ from executors.agent.artifacts.object_store import Bucket, S3ObjectStore
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
-from statemachine.replica import on_behalf
+from statemachine.replica import caller_authorization
 from tests.executors.memory import eventually
 from tests.support import s3
 from tests.support.messages import naming
@@ -52,7 +52,7 @@ def gone(node: Node) -> None:
         node.site.cluster.must(ReleaseHolder(digest, node.name))
 
 
-def test_a_file_is_put_into_the_bucket_and_comes_back_from_there_when_no_node_has_it(run: Callable[..., None]) -> None:
+def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., None]) -> None:
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         gate, worker = made.node("gate", object_store=bucket()), made.node("worker")
         data = os.urandom(200_000)
@@ -74,25 +74,25 @@ def test_a_file_is_put_into_the_bucket_and_comes_back_from_there_when_no_node_ha
     run(go)
 
 
-def test_a_file_that_somebody_asks_for_is_fetched_in_the_nodes_own_name(run: Callable[..., None]) -> None:
+def test_requested_file_is_fetched_with_the_nodes_credentials(run: Callable[..., None]) -> None:
     """The node frees space with its own credentials, because the caller's token may be read-only."""
 
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         gate = made.node("gate", object_store=bucket())
-        on_behalf.set("Bearer of-a-reader")
+        caller_authorization.set("Bearer of-a-reader")
         spoken: list[str] = []
 
         async def restored(digest: str) -> None:
-            spoken.append(on_behalf.get())
+            spoken.append(caller_authorization.get())
 
-        gate.storage._bring = restored  # type: ignore[method-assign]
+        gate.storage._fetch_for_client = restored  # type: ignore[method-assign]
         gate.storage.bring("ab" * 32)
         await eventually(lambda: spoken == [""])
 
     run(go)
 
 
-def test_other_bytes_in_the_bucket_are_found_doubted_and_put_right(run: Callable[..., None]) -> None:
+def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[..., None]) -> None:
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate, keeper = made.node("gate", object_store=store), made.node("keeper", reachable=False)
@@ -136,7 +136,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
     run(go)
 
 
-def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_day(
+def test_failed_bucket_audit_is_reported_and_retried_soon(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_audit, "AUDIT_BACKOFF", Backoff(first_s=0.02, most_s=0.02))
@@ -175,7 +175,7 @@ def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_da
     run(go)
 
 
-def test_a_node_whose_rows_are_old_deletes_nothing_from_the_bucket_that_the_log_knows(
+def test_node_with_stale_state_deletes_no_registered_object(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bucket_audit, "UNKNOWN_OBJECT_AGE_S", -60.0)
@@ -196,7 +196,7 @@ def test_a_node_whose_rows_are_old_deletes_nothing_from_the_bucket_that_the_log_
     run(go)
 
 
-def test_a_file_that_the_bucket_should_have_and_has_not_is_said_so(run: Callable[..., None]) -> None:
+def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) -> None:
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate = made.node("gate", object_store=store)
@@ -212,7 +212,7 @@ def test_a_file_that_the_bucket_should_have_and_has_not_is_said_so(run: Callable
     run(go)
 
 
-def test_a_bucket_that_cannot_be_used_is_told_and_left_alone_for_a_while(
+def test_unusable_bucket_is_reported_and_retried_after_a_delay(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_store, "RETRY", {"max_retries": 0})

@@ -120,7 +120,7 @@ def test_a_storage_node_fetches_what_is_planned_for_it(tmp_path: Path) -> None:
     run(tmp_path, go)
 
 
-def test_a_node_that_nobody_reaches_sends_its_files_and_the_storage_node_serves_them(tmp_path: Path) -> None:
+def test_unreachable_node_uploads_its_files_to_a_storage_node(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules(RULES % 100)
         hidden, storage, reader = made.node("hidden", reachable=False), made.node("s", "storage"), made.node("r")
@@ -151,7 +151,7 @@ def test_a_node_that_has_left_one_file_to_be_sent_is_sent_the_next_at_once(tmp_p
     run(tmp_path, go)
 
 
-def test_a_broken_upload_goes_on_where_it_stopped(tmp_path: Path) -> None:
+def test_interrupted_upload_resumes(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules(RULES % 0)
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
@@ -191,7 +191,7 @@ def test_a_sync_that_is_asked_for_happens_at_once_on_every_node(tmp_path: Path) 
     run(tmp_path, go)
 
 
-def test_a_machine_whose_end_is_near_sends_its_newest_files_in_the_same_look(
+def test_terminating_machine_uploads_its_newest_files_in_one_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replication.plan_copies, "__defaults__", (0, 2))
@@ -219,12 +219,12 @@ def test_a_copy_becomes_due_whatever_part_of_the_rows_it_is_in(tmp_path: Path, m
         digests = [hidden.make(bytes([n])) for n in range(5)]
         async with looked_after(hidden):
             await eventually(lambda: all("s" in made.row(digest).holders for digest in digests))
-            await eventually(lambda: not hidden.storage.replicator._missing_s)
+            await eventually(lambda: not hidden.storage.replicator._missing_since_s)
 
     run(tmp_path, go)
 
 
-def test_copies_that_fail_each_time_leave_a_turn_to_the_others(tmp_path: Path) -> None:
+def test_repeatedly_failing_copies_do_not_starve_other_copies(tmp_path: Path) -> None:
     rules = '{"collect_ms": 50, "manifest_age_ms": 3600000, "push_after_ms": %d, "files_per_job": 2}'
 
     async def go(made: Site) -> None:
@@ -250,7 +250,7 @@ def test_copies_that_fail_each_time_leave_a_turn_to_the_others(tmp_path: Path) -
 # --- quota ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_was_used_longest_ago_is_evicted_first_and_never_the_last_copy(tmp_path: Path) -> None:
+def test_eviction_is_lru_and_keeps_the_last_copy(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules(RULES % 60_000)
         keeper, small = made.node("keeper", "storage"), made.node("small", quota_bytes=2_500)
@@ -364,7 +364,7 @@ def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> N
 # --- bad copies -----------------------------------------------------------------------------------------------------
 
 
-def test_a_copy_that_went_bad_is_taken_out_withdrawn_and_fetched_again(tmp_path: Path) -> None:
+def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules('{"scrub_ms": 20}')
         one, other = made.node("one"), made.node("other")
@@ -382,7 +382,7 @@ def test_a_copy_that_went_bad_is_taken_out_withdrawn_and_fetched_again(tmp_path:
     run(tmp_path, go)
 
 
-def test_the_last_copy_when_it_went_bad_is_not_claimed_any_more(tmp_path: Path) -> None:
+def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules('{"scrub_ms": 20}')
         one = made.node("one")
@@ -395,7 +395,7 @@ def test_the_last_copy_when_it_went_bad_is_not_claimed_any_more(tmp_path: Path) 
     run(tmp_path, go)
 
 
-def test_a_holder_that_is_caught_lying_reads_its_copy_and_withdraws_it(tmp_path: Path) -> None:
+def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         liar, honest, reader = made.node("liar"), made.node("honest"), made.node("reader")
         data = os.urandom(50_000)
@@ -412,7 +412,7 @@ def test_a_holder_that_is_caught_lying_reads_its_copy_and_withdraws_it(tmp_path:
     run(tmp_path, go)
 
 
-def test_a_holder_that_is_doubted_wrongly_is_cleared_by_reading_its_copy(tmp_path: Path) -> None:
+def test_wrongly_suspected_holder_is_cleared_by_verification(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         one = made.node("one")
         digest = one.make(b"fine")
@@ -447,7 +447,7 @@ def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> No
 # --- rows and directory ---------------------------------------------------------------------------------------------
 
 
-def test_the_directory_and_the_rows_are_brought_together(tmp_path: Path) -> None:
+def test_directory_is_reconciled_with_the_cluster_state(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         made.rules(RULES % 60_000)
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
@@ -463,7 +463,7 @@ def test_the_directory_and_the_rows_are_brought_together(tmp_path: Path) -> None
     run(tmp_path, go)
 
 
-def test_a_node_whose_rows_are_old_deletes_no_file_that_the_log_knows(tmp_path: Path) -> None:
+def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
         known, unnamed = one.make(b"known"), one.blobs.add(b"unnamed")
@@ -478,7 +478,7 @@ def test_a_node_whose_rows_are_old_deletes_no_file_that_the_log_knows(tmp_path: 
     run(tmp_path, go)
 
 
-def test_news_that_could_not_be_told_are_told_later(tmp_path: Path) -> None:
+def test_failed_reports_are_retried(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         one, two = made.node("one"), made.node("two")
         digest = one.make(b"a model")
@@ -492,7 +492,7 @@ def test_news_that_could_not_be_told_are_told_later(tmp_path: Path) -> None:
     run(tmp_path, go)
 
 
-def test_a_file_that_nobody_delivers_is_given_up_with_a_sentence(tmp_path: Path) -> None:
+def test_unavailable_file_fails_with_a_descriptive_error(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         hidden, one = made.node("hidden", reachable=False), made.node("one")
         one.transfers.timeouts = FetchTimeouts(0.2, 0.2, 0.01)

@@ -11,8 +11,8 @@ import click
 import msgspec
 import pytest
 
-from executors.agent.artifacts.object_store import StoreMisconfigured, credentials_in
-from ringrift_cluster.cli.commands.work import _items_of
+from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
+from ringrift_cluster.cli.commands.work import _read_items
 from ringrift_cluster.cli.commands.workload.group import _template
 from ringrift_cluster.cli.core.context import read_text
 from ringrift_cluster.config.members import SettingsError, read_secret
@@ -56,11 +56,11 @@ KINDS: dict[str, tuple[str, Callable[[Path], Any]]] = {
         lambda path: _template(f"@{path}", None),  # type: ignore[arg-type]
     ),
     "the value of a setting": ('{"slots": 2}\n', lambda path: msgspec.json.decode(read_text(f"@{path}"))),
-    "items": (ITEMS, lambda path: _items_of(f"@{path}")),
-    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _items_of(f"@{path}")),
+    "items": (ITEMS, lambda path: _read_items(f"@{path}")),
+    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _read_items(f"@{path}")),
     "a token": (f"{SECRET}\n", _token),
     "a secret": (f"{SECRET}\n", _secret),
-    "credentials": (CREDENTIALS, credentials_in),
+    "credentials": (CREDENTIALS, read_credentials),
 }
 
 
@@ -74,12 +74,12 @@ def test_a_file_means_the_same_however_it_was_saved(kind: str, form: str, tmp_pa
     assert taken(saved) == taken(plain)
 
 
-def test_items_one_a_line_are_those_of_a_list(tmp_path: Path) -> None:
+def test_one_item_per_line_is_equivalent_to_a_list(tmp_path: Path) -> None:
     found = []
     for kind in ("items", "items, one a line"):
         path = tmp_path / kind
         path.write_text(KINDS[kind][0])
-        found.append(_items_of(f"@{path}"))
+        found.append(_read_items(f"@{path}"))
     assert found[0] == found[1]
     assert [(item.priority, item.params) for item in found[0]] == [(50, {"note": "größer"}), (7, {})]
 

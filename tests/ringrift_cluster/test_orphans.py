@@ -63,7 +63,7 @@ def promote(node: Node, data: bytes) -> str:
 
 async def check(node: Node) -> None:
     """Run one complete storage check."""
-    await node.storage._do_due(node.site.cluster.state.artifact_rules, asked=True)
+    await node.storage._run_due_tasks(node.site.cluster.state.artifact_rules, asked=True)
 
 
 async def audit(node: Node) -> None:

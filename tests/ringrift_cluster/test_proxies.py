@@ -68,7 +68,7 @@ def test_a_client_goes_straight_to_its_node(proxy: str, tmp_path: Path, monkeypa
         assert asyncio.run(ask(url)) == "leader"
 
 
-def test_a_command_does_so_too(tmp_path: Path) -> None:
+def test_cli_command_bypasses_the_proxy(tmp_path: Path) -> None:
     environment = {**os.environ, **dict.fromkeys(NAMES, "socks5://127.0.0.1:9")}
     with served(create_app(services_of(Voter("a", tmp_path), {}))) as url:
         command = [sys.executable, "-m", "ringrift_cluster", "leader", "--api", url]

@@ -49,7 +49,7 @@ def test_a_task_that_raises_is_counted_logged_and_started_again(
 
 async def test_an_error_is_forgotten_when_the_next_run_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "BACKOFF", Backoff(0.0, 0.0))
-    monkeypatch.setattr(module, "HEALTHY_S", 0.0)
+    monkeypatch.setattr(module, "HEALTHY_RUN_S", 0.0)
     report = TaskReport("channel")
     forgotten = asyncio.Event()
 
@@ -71,15 +71,15 @@ async def test_an_error_is_forgotten_when_the_next_run_lasts(monkeypatch: pytest
 
 def test_a_report_without_rounds_shows_full_success() -> None:
     assert TaskReport("x").success_rate == 100.0
-    assert TaskReport("x", rounds=3, bad_rounds=1).success_rate == 75.0
+    assert TaskReport("x", rounds=3, failed_rounds=1).success_rate == 75.0
 
 
-def test_a_failure_is_forgotten_once_a_round_went_well_or_another_node_does_the_work() -> None:
+def test_failure_clears_after_a_success_or_when_another_node_takes_over() -> None:
     report = TaskReport("x")
-    report.went_badly(ValueError("the queue is full"))
+    report.record_failure(ValueError("the queue is full"))
     assert report.last_error == "ValueError: the queue is full"
-    report.went_well(7.0)
+    report.record_success(7.0)
     assert (report.running, report.last_error, report.last_run_s, report.success_rate) == (True, "", 7.0, 50.0)
-    report.went_badly(ValueError("leadership moved"))
-    report.rests()
+    report.record_failure(ValueError("leadership moved"))
+    report.mark_idle()
     assert (report.running, report.last_error) == (False, "")

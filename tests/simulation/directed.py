@@ -207,7 +207,7 @@ def stale_snapshot(cluster: Cluster, rng: Random) -> Script:
 
     def compacts(voter: VoterMachine) -> Callable[[], bool]:
         done.clear()
-        voter.call(lambda node: snapshots.want(node, 0, lambda file: done.append(True)))
+        voter.call(lambda node: snapshots.request_snapshot(node, 0, lambda file: done.append(True)))
         return lambda: bool(done)
 
     try:
@@ -255,7 +255,7 @@ def crash_installing(cluster: Cluster, rng: Random) -> Script:
             return
         written: list[bool] = []
         for other in others:
-            other.call(lambda node: snapshots.want(node, 0, lambda file: written.append(True)))
+            other.call(lambda node: snapshots.request_snapshot(node, 0, lambda file: written.append(True)))
         if not (yield lambda: len(written) >= len(others)) or not _behind(first, left_at):
             return
         away.disk.fsync_s = SLOW_S
@@ -287,7 +287,7 @@ def crash_compacting(cluster: Cluster, rng: Random) -> Script:
             return
         began_at = chosen.node.journal.first_index
         chosen.disk.fsync_s = SLOW_S
-        chosen.call(lambda node: snapshots.want(node, 0, lambda file: None))
+        chosen.call(lambda node: snapshots.request_snapshot(node, 0, lambda file: None))
         if not (yield lambda: _behind(chosen, began_at) and chosen.writing):
             return
         cluster.crash(chosen)

@@ -265,7 +265,7 @@ class Faults:
     def _snapshot(self) -> None:
         voter = self._some()
         if voter.alive:
-            voter.call(lambda node: snapshots.want(node, 0, lambda file: None))
+            voter.call(lambda node: snapshots.request_snapshot(node, 0, lambda file: None))
 
     def _voters(self) -> None:
         self._cluster.membership.change(self._rng)

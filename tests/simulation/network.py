@@ -17,7 +17,7 @@ class Connection:
     pair: tuple[str, str]
     up: bool = True
     #: Frames in flight, by sender. Each delivery takes the oldest frame.
-    under_way: dict[str, deque[bytes]] = field(default_factory=lambda: defaultdict(deque))
+    active_downloads: dict[str, deque[bytes]] = field(default_factory=lambda: defaultdict(deque))
     #: The number of deliveries that a partition blocked, by sender.
     stalled: Counter[str] = field(default_factory=Counter)
     #: delivery time of the last frame by sender
@@ -85,7 +85,7 @@ class Network:
         if connection is not None:
             if isinstance(message, AppendEntries):
                 self.entries_sent += len(message.entries)
-            connection.under_way[sender].append(encode(message))
+            connection.active_downloads[sender].append(encode(message))
             self._carry(connection, sender)
 
     def _carry(self, connection: Connection, sender: str) -> None:
@@ -101,6 +101,6 @@ class Network:
                 connection.stalled[sender] += 1
                 return
             self.messages += 1
-            self._deliver(sender, receiver, decode(connection.under_way[sender].popleft()))
+            self._deliver(sender, receiver, decode(connection.active_downloads[sender].popleft()))
 
         world.at(when, arrive)

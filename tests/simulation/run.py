@@ -155,7 +155,7 @@ def _scaled_down() -> Iterator[None]:
         patch.object(manager, "MIN_PAUSE_S", 0.3),
         patch.object(manager, "BATCH", 4),
         # Exercise both snapshot paths: large tables that change during the write, and small tables copied as lists.
-        patch.object(state, "LONG_TABLE", 5),
+        patch.object(state, "LARGE_TABLE_ROWS", 5),
         patch.object(state, "MAX_WRITES", 3),
         # Run the worker thread calls of file responses inline.
         patch.object(anyio.to_thread, "run_sync", inline),

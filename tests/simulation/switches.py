@@ -175,7 +175,7 @@ def _begin_at_once(voter: Voter, now: float) -> bool:
     voter.election.leader_missed = True
     if prevote.may_campaign(voter):
         return True
-    prevote.postpone(voter)
+    prevote.reset_election_timeout(voter)
     return False
 
 

@@ -36,13 +36,13 @@ def test_no_fault_breaks_the_cluster(seed):
 
 
 @LONG
-def test_a_seed_that_once_broke_does_not_again():
+def test_regression_seeds_pass():
     ran = simulate("--once-broken")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert ran.stdout.startswith(f"{len(FAILED_SEEDS)} seeds, 0 broken")
 
 
-def test_one_seed_tells_one_story():
+def test_same_seed_gives_the_same_run():
     first, second = (simulate("--seed", "1", "--seconds", "9", "--trace") for _ in range(2))
     assert first.stdout.splitlines()[:-1] == second.stdout.splitlines()[:-1] != []
     # The last line includes the CPU time, which varies. All of its counts must be equal.
@@ -52,7 +52,7 @@ def test_one_seed_tells_one_story():
 
 # A two-second run detects each of these disabled corrections. `make simulate-proof` covers all corrections.
 @pytest.mark.parametrize("correction", ["G7", pytest.param("G3", marks=LONG), pytest.param("G14-restart", marks=LONG)])
-def test_a_correction_that_is_switched_off_is_missed(correction):
+def test_disabled_correction_is_detected(correction):
     ran = simulate("--proof", "--disable", correction, "--seeds", "3")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert [line.split()[0] for line in ran.stdout.splitlines()[1:]] == [correction]
@@ -63,7 +63,7 @@ def test_each_correction_is_shown_by_runs_or_by_messages():
     assert shown == {f"G{number}" for number in range(1, 17)}
 
 
-def test_what_is_committed_before_it_is_on_a_majority_of_disks_is_noticed_and_told_in_few_lines():
+def test_commit_before_majority_fsync_is_detected_and_reported_briefly():
     assert "G7" in SWITCHES
     ran = simulate("--seed", "1", "--disable", "G7", shrink=True)
     assert ran.returncode == 1, ran.stdout + ran.stderr

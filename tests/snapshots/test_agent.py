@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from executors.agent.artifacts.object_store import StoreMisconfigured, credentials_in
+from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from executors.agent.reconcile import plan
-from executors.agent.runner.restart_policy import NoRestart, after_restarts, restart_delay_s
-from executors.drivers.ssh.address import read_login
-from executors.process.shim import check_first_line
-from executors.storage.disk_errors import DiskTrouble
+from executors.agent.runner.restart_policy import NoRestart, restart_delay_s, with_restart_count
+from executors.drivers.ssh.address import parse_login
+from executors.process.shim import check_shebang
+from executors.storage.disk_errors import DiskError
 from tests.executors.agent import test_reconcile
 from tests.executors.agent.runner import test_restart_policy
 
@@ -41,14 +41,14 @@ def test_reasons_against_a_restart(snapshot: SnapshotAssertion) -> None:
         for case, policy, failure, delay_s in test_restart_policy.TABLE
         if delay_s is None
     ]
-    assert "\n".join([*lines, after_restarts(1, "ERROR"), after_restarts(2, "ERROR")]) == snapshot
+    assert "\n".join([*lines, with_restart_count(1, "ERROR"), with_restart_count(2, "ERROR")]) == snapshot
 
 
 def test_disk_errors(snapshot: SnapshotAssertion, monkeypatch: pytest.MonkeyPatch) -> None:
     names = ("ENOSPC", "EDQUOT", "EROFS", "EACCES", "EFBIG", "EMFILE", "ENFILE", "EBUSY", "EIO")
     with monkeypatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: 1000)
-        lines = [f"{name}: {DiskTrouble(getattr(errno, name), Path('/data/file'), '')}" for name in names]
+        lines = [f"{name}: {DiskError(getattr(errno, name), Path('/data/file'), '')}" for name in names]
     assert "\n".join(lines) == snapshot
 
 
@@ -63,7 +63,7 @@ def test_invalid_ssh_logins(snapshot: SnapshotAssertion) -> None:
         "gpu-1:ssh",
         "gpu-1:70000",
     )
-    assert "\n".join(message_of(ValueError, read_login, login) for login in logins) == snapshot
+    assert "\n".join(message_of(ValueError, parse_login, login) for login in logins) == snapshot
 
 
 def test_invalid_first_lines_of_scripts(snapshot: SnapshotAssertion, tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_invalid_first_lines_of_scripts(snapshot: SnapshotAssertion, tmp_path: P
     script.touch(0o755)
     for text in ("#!/bin/sh\r\n", "\ufeff#!/bin/sh\n", "#!/no/such/python\n"):
         script.write_bytes(text.encode())
-        lines.append(message_of(FileNotFoundError, check_first_line, str(script), {}))
+        lines.append(message_of(FileNotFoundError, check_shebang, str(script), {}))
     assert "\n".join(lines).replace(str(tmp_path), "DIR") == snapshot
 
 
@@ -79,5 +79,5 @@ def test_invalid_credentials_files(snapshot: SnapshotAssertion, tmp_path: Path) 
     path, lines = tmp_path / "credentials", []
     for text in ("secret", "[default]\n", '[default]\naws_access_key_id = a\naws_secret_access_key = "b"\n'):
         path.write_text(text)
-        lines.append(message_of(StoreMisconfigured, credentials_in, path))
+        lines.append(message_of(StoreMisconfigured, read_credentials, path))
     assert "\n".join(lines).replace(str(tmp_path), "DIR") == snapshot

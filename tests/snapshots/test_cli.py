@@ -15,9 +15,9 @@ from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.examples import answer
+from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import Created, created_lines
+from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, created_lines
 from ringrift_cluster.cli.commands.status import status_lines
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.config.members import SettingsError
@@ -46,7 +46,7 @@ def neutral_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
         monkeypatch.delenv(name)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", "/home/user")
-    monkeypatch.setattr(context, "QUIET_S", float("inf"))
+    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", float("inf"))
 
 
 @pytest.fixture
@@ -208,14 +208,14 @@ def test_machines_left_out_of_an_update(snapshot: SnapshotAssertion) -> None:
 
 
 def test_incomplete_new_cluster(snapshot: SnapshotAssertion) -> None:
-    created = Created(
+    created = CreatedCluster(
         "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install g=ADDRESS", ["b"], ["c"]
     )
     assert "\n".join(created_lines(created)) == snapshot
 
 
 def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
-    status = replace(answer(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
+    status = replace(example_response(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
     assert "\n".join(line for line in status_lines(status) if isinstance(line, str)) == snapshot
 
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from syrupy.assertion import SnapshotAssertion
 
-from ringrift_cluster.autoscaler.instances import Present, obstacle
+from ringrift_cluster.autoscaler.instances import ProviderInstance, obstacle
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_settings
 from ringrift_cluster.controllers.experiments.population_rules import varied_setting
 from ringrift_cluster.diagnostics.why import Reasons
@@ -83,7 +83,7 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
         "stopping": given(*running, StopJob("w1.1", 1, "preempted")),
         "completed": given(*running, completed("w1")),
     }
-    reasons = {case: Reasons(cluster.state).of_item(cluster.state.work["w1"]) for case, cluster in cases.items()}
+    reasons = {case: Reasons(cluster.state).explain_item(cluster.state.work["w1"]) for case, cluster in cases.items()}
     assert listing({case: why.sentence for case, why in reasons.items()}) == snapshot
 
 
@@ -97,7 +97,7 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
         "full": placed(node("a", slots=1), item("w0"), bound("w0", "a")),
         "starting": placed(node("a")),
     }
-    reasons = {case: Reasons(cluster.state).of_node(cluster.state.peers["a"]) for case, cluster in cases.items()}
+    reasons = {case: Reasons(cluster.state).explain_node(cluster.state.peers["a"]) for case, cluster in cases.items()}
     assert listing({case: why.sentence for case, why in reasons.items()}) == snapshot
 
 
@@ -162,12 +162,12 @@ async def test_autoscaler_reports(snapshot: SnapshotAssertion) -> None:
         "unlisted machine": Site(),
     }
     sites["sold out"].cloud.sold_out.add("small")
-    sites["unknown machine"].cloud.machines["rented-0badcafe"] = Present("rented-0badcafe", "7")
+    sites["unknown machine"].cloud.machines["rented-0badcafe"] = ProviderInstance("rented-0badcafe", "7")
     for site in sites.values():
         await site.poll()
     await sites["sold out"].poll(times=2)
     duplicate, unlisted = sites["duplicate name"], sites["unlisted machine"]
-    duplicate.cloud.twins = [Present(name, "i-twin") for name in duplicate.machines]
+    duplicate.cloud.twins = [ProviderInstance(name, "i-twin") for name in duplicate.machines]
     await duplicate.poll()
     unlisted.join(*unlisted.machines)
     unlisted.cloud.hidden.update(unlisted.machines)

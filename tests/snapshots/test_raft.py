@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from ringrift_cluster.raft.errors import REPAIR, RaftError
-from ringrift_cluster.raft.status import PATIENCE_S, QuorumLog
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, RaftError
+from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumLog
 from tests.ringrift_cluster.raft.test_configuration import Leading, hello
 from tests.ringrift_cluster.raft.test_corruption import CASES, content, make_samples
 from tests.support.memory_replica import MemoryReplica
@@ -37,14 +37,14 @@ DAMAGES = (
 
 def test_damaged_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
     samples = make_samples(tmp_path)
-    lines = [f"REPAIR: {REPAIR}"]
+    lines = [f"REPAIR: {REPAIR_INSTRUCTIONS}"]
     for number, name in enumerate(DAMAGES):
         sample, damage, _ = CASES[name]
         root = shutil.copytree(getattr(samples, sample), tmp_path / f"case-{number}")
         damage(root, samples)
         with pytest.raises(RaftError) as refused:
             content(root)
-        lines.append(f"{name}: {refused.value}".replace(str(root), "DATA").replace(REPAIR, "REPAIR"))
+        lines.append(f"{name}: {refused.value}".replace(str(root), "DATA").replace(REPAIR_INSTRUCTIONS, "REPAIR"))
     assert "\n".join(lines) == snapshot
 
 
@@ -71,5 +71,5 @@ def test_missing_leader(caplog: pytest.LogCaptureFixture, snapshot: SnapshotAsse
     for heard in (("c",), ("b", "c")):
         replica = MemoryReplica("c")
         replica.pretend(role="voter", leader_id=None, voters_heard=heard)
-        QuorumLog(0.0).poll(replica.status(), PATIENCE_S + 1)
+        QuorumLog(0.0).poll(replica.status(), OUTAGE_LOG_DELAY_S + 1)
     assert "\n".join(caplog.messages) == snapshot

@@ -20,7 +20,7 @@ from statemachine.commands.searches import StartSearch
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Rejected
-from statemachine.replica import why_no_leader
+from statemachine.replica import explain_no_leader
 from statemachine.types import Dimension, Evidence, Needs, Scope
 from tests.support.state_machine import (
     CONFIG,
@@ -118,7 +118,7 @@ def test_alerts(snapshot) -> None:
 
 
 def test_reasons_for_a_missing_leader(snapshot) -> None:
-    assert "\n".join(why_no_leader(["a", "b", "c"], heard) for heard in ({"a"}, {"a", "b"})) == snapshot
+    assert "\n".join(explain_no_leader(["a", "b", "c"], heard) for heard in ({"a"}, {"a", "b"})) == snapshot
 
 
 def test_damaged_snapshot_files(snapshot) -> None:

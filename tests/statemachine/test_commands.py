@@ -61,7 +61,7 @@ def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
     assert entry.commands == commands
 
 
-def test_a_name_that_ends_in_a_newline_is_no_name():
+def test_a_name_with_a_trailing_newline_is_invalid():
     given(item("w0")).refuses(item("w1\n"), Code.INVALID)
     refused_at_the_door(node("a\n"), "$.peer")
     refused_at_the_door(CompleteJob("j", 1, outputs=(Output("f", digest_of("x") + "\n", 1, "games"),)), "digest")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from statemachine.commands import Once, Signed, effect_of
+from statemachine.commands import Once, Signed, unwrap_command
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
 from statemachine.machine import HANDLERS, SUPPORTED_FEATURE_LEVEL, StateMachine
@@ -58,7 +58,7 @@ def checked_run(log: histories.Log) -> Run:
     reached: set[str] = set()
     for index, term, entry in log:
         results = zip(decode_entry(entry).commands, machine.apply(index, term, entry), strict=True)
-        reached |= {f"command {type(effect_of(c)).__name__}" for c, result in results if isinstance(result, Done)}
+        reached |= {f"command {type(unwrap_command(c)).__name__}" for c, result in results if isinstance(result, Done)}
         state = machine.state
         if index % 10 == 0:
             reached |= {f"table {name}" for name, rows in state.tables.items() if rows}

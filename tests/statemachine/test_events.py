@@ -22,7 +22,7 @@ def test_an_event_says_when_where_and_what():
     assert event.detail == {"type": "selfplay", "config": "hex8_3p"}
 
 
-def test_what_says_nothing_is_left_out():
+def test_empty_fields_are_omitted():
     cluster = given(claimable("w1", config=""))
     assert cluster.state.events["1"].detail == {"type": "selfplay"}
 

@@ -135,7 +135,7 @@ _histories = strategies.lists(
 @pytest.mark.many_cases
 @hypothesis.settings(max_examples=50)
 @hypothesis.given(_histories)
-def test_two_releases_make_the_same_of_every_change_at_the_level_of_the_older(commands):
+def test_two_releases_agree_on_every_change_at_the_older_level(commands):
     with older():
         before = given().when(*commands)
     with release(extra=Part):
@@ -187,7 +187,7 @@ def test_a_snapshot_with_a_setting_that_a_release_does_not_know_says_so():
         cluster.restored()
 
 
-def test_what_is_sent_of_a_setting_needs_no_higher_level_than_what_it_says():
+def test_an_encoded_setting_needs_only_the_level_of_its_values():
     usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Needs(gpus=1))
     assert level_of(usual) == 1
     with older():

@@ -106,7 +106,7 @@ def test_a_command_that_is_refused_late_leaves_no_row_no_event_and_no_number_beh
 
 
 @pytest.mark.parametrize("error", [MemoryError, OSError])
-def test_a_machine_that_runs_out_of_resources_is_not_an_answer_of_the_law(monkeypatch, error):
+def test_resource_exhaustion_is_not_turned_into_a_command_result(monkeypatch, error):
     def exhausted(txn, cmd):
         raise error
 
@@ -169,7 +169,7 @@ def test_the_chain_covers_what_became_of_a_command_that_changed_nothing(other: C
     assert left.machine.chain != right.machine.chain
 
 
-def test_a_refusal_in_other_words_is_the_same_refusal():
+def test_the_wording_of_a_rejection_does_not_affect_the_chain():
     left, right = given(item("w1")), given(item("w1"))
     left.when(CancelWork("w8"))
     right.when(CancelWork("w9"))

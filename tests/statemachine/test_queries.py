@@ -59,9 +59,9 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
     cluster = given(node("d")).after(150_000).when(node("s")).after(50_000).when(node("b"), node("a"))
     cluster.do(RegisterArtifact(X, 1, "games", CONFIG, "nobody"))
     cluster.do(*(AddHolder(X, name) for name in "dsba"))
-    holders = availability.holders_of(cluster.state, cluster.state.artifacts[X])
+    holders = availability.reachable_holders(cluster.state, cluster.state.artifacts[X])
     assert [name for name, _ in holders] == ["a", "b", "s"]
-    assert availability.holders_of(cluster.state, None) == ()
+    assert availability.reachable_holders(cluster.state, None) == ()
     assert queries.resolve(cluster.state, "x", digest_of("unknown")).size_bytes == 0
 
 
@@ -106,12 +106,12 @@ def test_models_are_found_by_their_config():
     cluster = given(*trained("m"), *trained("n"), *trained("h", "hex8_3p"))
     state = cluster.state
     assert queries.candidates(state, CONFIG) == [digest_of("m"), digest_of("n")]
-    assert list(queries.models_there(state, CONFIG)) == [], "nobody who is there has one"
+    assert list(queries.available_models(state, CONFIG)) == [], "nobody who is there has one"
     cluster.do(node("a"), AddHolder(digest_of("m"), "a"))
-    assert next(queries.models_there(state, CONFIG)) == digest_of("m")
+    assert next(queries.available_models(state, CONFIG)) == digest_of("m")
     cluster.do(AddHolder(digest_of("n"), "a"))
-    assert next(queries.models_there(state, CONFIG)) == digest_of("n")
-    assert (list(queries.models_there(state, "none")), queries.champion(state, CONFIG)) == ([], "")
+    assert next(queries.available_models(state, CONFIG)) == digest_of("n")
+    assert (list(queries.available_models(state, "none")), queries.champion(state, CONFIG)) == ([], "")
     assert queries.candidates(state, "none") == []
 
 

@@ -46,9 +46,9 @@ from statemachine.commands.searches import BeginGeneration, EndSearch, StartSear
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
-from statemachine.evaluation.elo import rankings, table_of
+from statemachine.evaluation.elo import config_results, rankings
 from statemachine.schema.jobs import LIVE_JOB, Job
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
 from tests.statemachine.invariants import check_indexes, check_rows, check_step
 from tests.support.state_machine import (
@@ -474,7 +474,7 @@ class Histories(RuleBasedStateMachine):
         if far > 2:
             self.send(ForfeitMatch(plan, meeting, "it broke", a if won else ""))
         if far > 3:
-            played = sum(games_of(row.tally) for row in self.cluster.state.index.meetings.get(plan, {}).values())
+            played = sum(total_games(row.tally) for row in self.cluster.state.index.meetings.get(plan, {}).values())
             self.send(EndPlan(plan, "completed" if won else "cancelled", games=played))
 
     @rule(search=st.sampled_from(("s0", "s1", "s2")), far=st.integers(0, 4), number=small)
@@ -561,7 +561,7 @@ class Histories(RuleBasedStateMachine):
         view = queries.overview(state)
         assert view.work_by_status["pending"] == len(waiting)
         for config in CONFIGS:
-            rows = rankings(table_of(state, config))
+            rows = rankings(config_results(state, config))
             assert sum(r.wins for r in rows) == sum(r.losses for r in rows)
 
     def teardown(self) -> None:

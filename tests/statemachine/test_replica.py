@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from statemachine.replica import STALE_VIEW_MS, Configuration, why_no_leader
+from statemachine.replica import STALE_VIEW_MS, Configuration, explain_no_leader
 from statemachine.types import VoterInfo
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import integers_in
 
 
-def test_a_read_only_or_lagging_replica_says_that_its_node_should_be_given_nothing() -> None:
+def test_a_read_only_or_lagging_replica_marks_its_node_unschedulable() -> None:
     status = MemoryReplica().status()
-    assert status.why_unfit == ""
+    assert status.unschedulable_reason == ""
     late = replace(status, contact_age_ms=STALE_VIEW_MS + 1)
-    assert late.why_unfit
-    assert replace(late, contact_age_ms=2 * STALE_VIEW_MS).why_unfit == late.why_unfit
+    assert late.unschedulable_reason
+    assert replace(late, contact_age_ms=2 * STALE_VIEW_MS).unschedulable_reason == late.unschedulable_reason
     behind = replace(late, read_only="reason for read-only")
-    assert behind.why_unfit == behind.read_only
-    assert replace(behind, halted="reason for halt").why_unfit == "reason for halt"
+    assert behind.unschedulable_reason == behind.read_only
+    assert replace(behind, halted="reason for halt").unschedulable_reason == "reason for halt"
 
 
 def test_a_follower_does_not_vote_and_every_other_role_does() -> None:
@@ -40,6 +40,6 @@ def test_a_configuration_knows_its_voters_and_their_majority() -> None:
 
 def test_why_there_is_no_leader_names_the_voters_that_are_silent():
     voters = ["v-a", "v-b", "v-c"]
-    lost, electing = why_no_leader(voters, {"v-a"}), why_no_leader(voters, {"v-a", "v-b"})
+    lost, electing = explain_no_leader(voters, {"v-a"}), explain_no_leader(voters, {"v-a", "v-b"})
     assert ([voter for voter in voters if voter in lost], integers_in(lost)) == (["v-b", "v-c"], [2, 3])
     assert [voter for voter in voters if voter in electing] == ["v-a", "v-b"]

@@ -110,7 +110,7 @@ def test_a_row_is_kept_under_the_key_it_knows():
         assert [KEYS[name](row) for row in rows.values()] == list(rows)
 
 
-def test_rows_of_a_snapshot_share_what_they_say_alike():
+def test_restored_rows_share_equal_values():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
     state = cluster.restored().state
     first, second, job = state.work["w1"], state.work["w2"], state.jobs["w1.1"]
@@ -120,7 +120,7 @@ def test_rows_of_a_snapshot_share_what_they_say_alike():
     assert (state.work, state.jobs) == (cluster.state.work, cluster.state.jobs)
 
 
-def test_the_future_after_a_snapshot_is_the_future_after_the_log():
+def test_a_restored_state_evolves_like_the_replayed_state():
     cluster = busy()
     twin = cluster.restored()
     for future in (cluster, twin):
@@ -164,13 +164,13 @@ def test_a_single_flipped_bit_anywhere_is_noticed():
         damage(bytes(flipped))
 
 
-def test_a_file_that_stops_anywhere_is_noticed():
+def test_truncation_at_any_position_is_detected():
     data = file_of(given(item("w1")).machine)
     for size in range(len(data)):
         damage(data[:size])
 
 
-def test_a_file_with_something_behind_its_end_is_noticed():
+def test_trailing_data_is_detected():
     damage(file_of(given().machine) + b"x")
 
 

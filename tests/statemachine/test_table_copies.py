@@ -22,7 +22,7 @@ from tests.support.state_machine import Cluster, given, item, node
 
 @pytest.fixture(autouse=True)
 def _every_table_is_long(monkeypatch):
-    monkeypatch.setattr(state, "LONG_TABLE", 1)
+    monkeypatch.setattr(state, "LARGE_TABLE_ROWS", 1)
 
 
 LOG = history(seed=7, entries=150)
@@ -36,7 +36,7 @@ def listed(tables: object) -> dict[str, list[Row]]:
 @pytest.mark.many_cases
 @settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @everything(some.lists(some.tuples(some.integers(0, 40), some.integers(0, 40)), max_size=6))
-def test_whoever_holds_it_sees_one_state_whatever_is_applied_meanwhile(turns: list[tuple[int, int]]):
+def test_a_view_is_unchanged_by_later_commands(turns: list[tuple[int, int]]):
     machine, log = StateMachine(), iter(LOG)
 
     def go_on(entries: int) -> None:
@@ -55,7 +55,7 @@ def test_whoever_holds_it_sees_one_state_whatever_is_applied_meanwhile(turns: li
         check_copies(machine.state)
 
 
-def test_a_view_beside_another_one_is_of_the_present_all_the_same():
+def test_a_second_concurrent_view_shows_the_current_state():
     cluster = given(item("w1"))
     first = snapshot_format.freeze(cluster.machine)
     cluster.do(item("w2"))
@@ -89,7 +89,7 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
         check_copies(cluster.state)
 
 
-def test_after_a_long_reading_it_catches_up_a_part_at_a_time(monkeypatch):
+def test_copies_catch_up_incrementally_after_a_long_read(monkeypatch):
     monkeypatch.setattr(state, "MAX_WRITES", 3)
     cluster = given(item("w0"))
     frozen = snapshot_format.freeze(cluster.machine)
@@ -101,7 +101,7 @@ def test_after_a_long_reading_it_catches_up_a_part_at_a_time(monkeypatch):
     assert len(snapshot_format.freeze(cluster.machine).tables["work"]) == 10
 
 
-def test_rows_that_were_loaded_are_in_it():
+def test_loaded_rows_are_in_the_copies():
     cluster = given(item("w1"), item("w2"))
     fresh = State()
     fresh.load({name: rows.values() for name, rows in cluster.state.tables.items()})

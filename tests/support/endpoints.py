@@ -57,7 +57,7 @@ class Endpoint:
     @property
     def shown(self) -> dict[int, dict[str, Any]]:
         """The documented media types of the response by status code, excluding error responses."""
-        return openapi.answers(self.route)
+        return openapi.success_responses(self.route)
 
     @property
     def answer(self) -> Any:

@@ -20,5 +20,5 @@ def lend_libraries(node: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env], check=True)
     (site,) = env.glob("lib/python3*/site-packages")
     (site / "tests.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    with zipfile.ZipFile(io.BytesIO(wheel.of_this_code().data)) as archive:
+    with zipfile.ZipFile(io.BytesIO(wheel.build_from_running_code().data)) as archive:
         (env / "installed.json").write_text(json.dumps({**describe_requirements(archive), "extras": ""}))

@@ -136,7 +136,7 @@ class Cluster:
             state.needs_of(work.spec),
             [state.jobs[job] for job in state.index.live_jobs_of(command.peer)],
             state.limits,
-            project_versions.lacked_of(state, work.spec.template, work.spec.config),
+            project_versions.programs_missing_on_nodes(state, work.spec.template, work.spec.config),
         )
         assert obstacle is not None, detail
         assert obstacle.code == reason, obstacle

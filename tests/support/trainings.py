@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from executors.tracking.recorder import FOLDER, run_folder
-from executors.tracking.tensorboard import Point, beginning, encode
+from executors.tracking.tensorboard import Point, encode, file_header
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
@@ -34,4 +34,4 @@ def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[Po
     run = run_folder(data_dir / FOLDER, config, work_of(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:
-        file.write((b"" if file.tell() else beginning(points[0].at_s)) + encode(points))
+        file.write((b"" if file.tell() else file_header(points[0].at_s)) + encode(points))

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from executors.agent.artifacts.cluster_files import ClusterFiles
-from executors.agent.artifacts.eviction import file_rows
+from executors.agent.artifacts.eviction import artifact_digests
 from executors.agent.context import AgentContext
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
@@ -89,7 +89,7 @@ class BucketAudit:
 
     async def _audit(self) -> None:
         # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
-        digests = await self._cluster.read(partial(file_rows, holder=self.name))
+        digests = await self._cluster.read(partial(artifact_digests, holder=self.name))
         contents = await self._store.contents()
         unlisted = contents.files.keys() - digests.known
         self.contents, self._orphans = contents, {digest for digest in unlisted if not contents.is_own(digest)}
@@ -98,7 +98,9 @@ class BucketAudit:
         missing = sorted(digests.held - contents.files.keys())
         await self._context.propose_all([DropHolder(digest, self.name) for digest in missing])
         await self._store.check_owner()
-        await self._write_metadata([d for d in contents.files if d in digests.known and not contents.is_described(d)])
+        await self._write_metadata(
+            [d for d in contents.files if d in digests.known and not contents.has_own_metadata(d)]
+        )
         expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
         garbage = await self._cluster.unlisted(expired, self.name)
         # Metadata is written before its file, so a failed upload leaves metadata without a file.

@@ -23,7 +23,7 @@ from pathlib import Path
 from executors.agent.artifacts.cluster_files import ClusterFiles
 from executors.agent.context import BATCH, AgentContext
 from executors.storage import metadata
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.storage.limits import RateLimiter
 from executors.storage.metadata import Orphan
 from executors.storage.ownership import StoreOwnership
@@ -38,24 +38,24 @@ from statemachine.state import State
 log = logging.getLogger(__name__)
 
 #: Delay before asking again to release a copy that the cluster refused to release.
-REFUSED_S = 300.0
+RELEASE_RETRY_S = 300.0
 #: Eviction continues until usage falls to this fraction of the quota.
-EVICT_TO = 0.95
+EVICTION_TARGET_FRACTION = 0.95
 #: Number of bytes that the scrubber reads between calls to the rate limiter.
 CHUNK_BYTES = 4 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class FileRows:
+class ArtifactDigests:
     """The digests of all artifacts in the cluster state, and of the artifacts that one node or bucket stores."""
 
     known: frozenset[str]
     held: frozenset[str]
 
 
-def file_rows(state: State, holder: str) -> FileRows:
+def artifact_digests(state: State, holder: str) -> ArtifactDigests:
     held = frozenset(digest for digest, artifact in state.artifacts.items() if holder in artifact.holders)
-    return FileRows(frozenset(state.artifacts), held)
+    return ArtifactDigests(frozenset(state.artifacts), held)
 
 
 class Inventory:
@@ -75,9 +75,9 @@ class Inventory:
         self.is_owned = False
         self._orphans: set[str] = set()
         #: Held while orphans are being moved or deleted.
-        self._moving = asyncio.Lock()
+        self._orphans_lock = asyncio.Lock()
         #: Hash of the metadata on disk, by artifact digest.
-        self._described: dict[str, int] = {}
+        self._metadata_hashes: dict[str, int] = {}
         self._fail = fail
         self._check_now = check_now
         self.files: list[StoredFile] = []
@@ -91,10 +91,10 @@ class Inventory:
         """List the store directory and reconcile it with the cluster state. Raises ReplicaError."""
         context = self._context
         # Read the cluster state before listing the directory, because a file is stored before it is reported.
-        digests = await self._cluster.read(partial(file_rows, holder=context.peer))
-        async with self._moving:
+        digests = await self._cluster.read(partial(artifact_digests, holder=context.peer))
+        async with self._orphans_lock:
             self._orphans = await context.on_disk(self._ownership.orphans)
-        await self.take_back_listed()
+        await self.restore_listed_orphans()
         self.files = await context.on_disk(context.blobs.stored)
         await context.on_disk(context.blobs.used_bytes)
         self.listed_at_ms = context.clock.wall_ms()
@@ -106,7 +106,7 @@ class Inventory:
         commands += [AddHolder(digest, context.peer) for digest in unregistered]
         await context.propose_all(commands)
         await self._set_aside_foreign(sorted(stored - digests.known))
-        self._described = {digest: value for digest, value in self._described.items() if digest in stored}
+        self._metadata_hashes = {digest: value for digest, value in self._metadata_hashes.items() if digest in stored}
         await self.write_metadata(sorted(stored & digests.known))
         age_s = context.options.blob_min_age_s
         unreferenced = await context.on_disk(context.blobs.unreferenced, digests.known, age_s)
@@ -121,21 +121,21 @@ class Inventory:
         context, ownership, cluster_id = self._context, self._ownership, self._cluster.cluster_id
         foreign = await context.on_disk(ownership.foreign, unlisted, cluster_id)
         if orphans := await self._cluster.unlisted(sorted(foreign), context.peer):
-            async with self._moving:
-                await context.on_disk(ownership.set_aside, orphans)
+            async with self._orphans_lock:
+                await context.on_disk(ownership.move_to_orphans, orphans)
                 self._orphans = self._orphans.union(orphans)
         if await context.on_disk(ownership.owner) != cluster_id:
             await context.on_disk(ownership.set_owner, cluster_id)
         self.is_owned = True
 
-    async def take_back_listed(self) -> None:
+    async def restore_listed_orphans(self) -> None:
         """Move orphans that the cluster now lists back into the store. Raises ReplicaError and OSError."""
         context = self._context
-        async with self._moving:
+        async with self._orphans_lock:
             listed = await self._cluster.listed(self._orphans) if self._orphans else set()
             if not listed:
                 return
-            await context.on_disk(self._ownership.take_back, listed)
+            await context.on_disk(self._ownership.restore_orphans, listed)
             self._orphans = self._orphans - listed
         await context.on_disk(context.blobs.used_bytes)
         await context.propose_all([AddHolder(digest, context.peer) for digest in sorted(listed)])
@@ -143,22 +143,22 @@ class Inventory:
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
         """Update the metadata of the given files and of newly stored files. Raises ReplicaError."""
         blobs = self._context.blobs
-        records = await self._cluster.metadata([*digests, *blobs.undescribed.copy()])
+        records = await self._cluster.metadata([*digests, *blobs.awaiting_metadata.copy()])
 
         def write() -> None:
             for digest, record in records.items():
                 fingerprint = hash(metadata.encode(record))
-                if digest in blobs.undescribed or self._described.get(digest) != fingerprint:
+                if digest in blobs.awaiting_metadata or self._metadata_hashes.get(digest) != fingerprint:
                     self._ownership.write_metadata(digest, record)
-                    self._described[digest] = fingerprint
-                    blobs.undescribed.discard(digest)
+                    self._metadata_hashes[digest] = fingerprint
+                    blobs.awaiting_metadata.discard(digest)
 
         try:
             if records:
                 await self._context.on_disk(write)
         except OSError as error:
             # Do not raise: on a full disk, the deletions that follow must still run.
-            self._fail(f"cannot write artifact metadata: {trouble_with(blobs.root, error)}")
+            self._fail(f"cannot write artifact metadata: {diagnose_error(blobs.root, error)}")
 
     async def orphans(self) -> set[str]:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
@@ -171,7 +171,7 @@ class Inventory:
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
         context = self._context
-        async with self._moving:
+        async with self._orphans_lock:
             orphans = await self._cluster.unlisted([d for d in digests if d in self._orphans], context.peer)
             await context.on_disk(self._ownership.purge, orphans)
             self._orphans = self._orphans.difference(orphans)
@@ -191,7 +191,7 @@ class Inventory:
             await self.evict(wanted_bytes)
             return
         self.files = await self._context.on_disk(blobs.stored)
-        excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICT_TO))
+        excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
         now = self._context.clock.boot_s()
         unused_since_s = self._context.clock.wall_ms() / 1000 - self._context.options.evict_min_age_s
         candidates: list[StoredFile] = []
@@ -207,7 +207,7 @@ class Inventory:
         if not candidates:
             self._fail(
                 f"the artifact store exceeds its quota of {blobs.quota_bytes} bytes "
-                f"and no file can be evicted{self._hint()}"
+                f"and no file can be evicted{self._orphans_hint()}"
             )
 
     async def _release(self, candidates: list[StoredFile]) -> None:
@@ -227,7 +227,7 @@ class Inventory:
         for file, result in zip(candidates, results, strict=True):
             if not isinstance(result, Done):
                 blobs.cancel_delete(file.digest)
-                self._refused_until_s[file.digest] = now + REFUSED_S
+                self._refused_until_s[file.digest] = now + RELEASE_RETRY_S
             elif not result.value:
                 # The cluster does not know about this copy, so it did not check that another copy exists.
                 blobs.cancel_delete(file.digest)
@@ -250,10 +250,12 @@ class Inventory:
         await self.evict(size_bytes)
         if blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
-        self._fail(f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._hint()}")
+        self._fail(
+            f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._orphans_hint()}"
+        )
         return False
 
-    def _hint(self) -> str:
+    def _orphans_hint(self) -> str:
         return "; orphans count towards the quota, see `ringrift-node artifacts orphans`" if self._orphans else ""
 
 
@@ -278,7 +280,7 @@ class Scrubber:
         start_index = self._rng.randrange(len(sorted_digests)) if sorted_digests else 0
         start_s = self._context.clock.boot_s()
         for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
-            await self._read_again(digest)
+            await self._verify_file(digest)
             await self._rest(start_s + verified_count * self.every_ms / 1000 / len(sorted_digests))
         if not sorted_digests:
             await self._rest(start_s + self._context.options.storage_every_s)
@@ -287,13 +289,13 @@ class Scrubber:
         """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):
-                await self._read_again(digest)
+                await self._verify_file(digest)
             remaining_s = until_s - self._context.clock.boot_s()
             if remaining_s <= 0:
                 return
             await asyncio.sleep(min(remaining_s, self._context.options.storage_every_s))
 
-    async def _read_again(self, digest: str) -> None:
+    async def _verify_file(self, digest: str) -> None:
         """Verify the digest of one file, and replace the file if it is corrupt."""
         path = self._context.blobs.path(digest)
         was_reported = digest in self.doubted

@@ -28,8 +28,8 @@ from executors.agent.artifacts.eviction import Scrubber
 from executors.agent.context import AgentContext
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
-from executors.storage.disk_errors import trouble_with
-from executors.storage.download import Rest, SourceFailed
+from executors.storage.disk_errors import diagnose_error
+from executors.storage.download import OffsetStream, SourceFailed
 from executors.storage.fetch import NotStored, ObjectStore
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError
@@ -46,24 +46,24 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 OWNER_OBJECT = "ringrift-cluster"
-#: Part size for multipart uploads. It is increased if a file would need more than `MOST_PARTS` parts.
+#: Part size for multipart uploads. It is increased if a file would need more than `MAX_PARTS` parts.
 PART_BYTES = 8 * 1024 * 1024
-PARTS_AT_A_TIME = 4
-MOST_PARTS = 10_000
+CONCURRENT_PARTS = 4
+MAX_PARTS = 10_000
 #: Minimum chunk size in which obstore delivers a download.
 CHUNK_BYTES = 256 * 1024
 #: Time allowed for a cancelled upload to delete its parts.
-TAKE_BACK_S = 5.0
+UPLOAD_ABORT_TIMEOUT_S = 5.0
 CONNECT_TIMEOUT = timedelta(seconds=5)
 #: A download fails if no data arrives for this long.
-SILENCE = timedelta(seconds=60)
+READ_TIMEOUT = timedelta(seconds=60)
 RETRY = {"max_retries": 3, "retry_timeout": timedelta(seconds=60)}
 #: Timeout for uploading one part, because obstore cannot observe upload progress. Four concurrent parts need 0.3 Mbit/s
 #: to meet it. A failed part is retried while its signature is valid (15 minutes).
-PART_TIME = timedelta(minutes=15)
+PART_TIMEOUT = timedelta(minutes=15)
 PART_RETRY = {"max_retries": 20, "retry_timeout": timedelta(minutes=14)}
 #: obstore requires a timeout for the whole request. A download that exceeds it resumes with the next request.
-NO_LIMIT = timedelta(days=7)
+REQUEST_TIMEOUT = timedelta(days=7)
 _URL = re.compile(r"(?:s3://)?([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[A-Za-z0-9._-]+)*)/?")
 #: Matches the response to a request with a header that the service does not support.
 _NOT_IMPLEMENTED = re.compile(r"\b501 Not Implemented\b|<Code>NotImplemented</Code>")
@@ -109,7 +109,7 @@ def parse(url: str) -> tuple[str, str]:
     return match[1], match[2].strip("/")
 
 
-def credentials_in(path: Path) -> dict[str, str]:
+def read_credentials(path: Path) -> dict[str, str]:
     """Read the keys from the `default` section of a credentials file, or from its only section.
 
     Raises StoreMisconfigured, whose message never includes the file's contents.
@@ -118,7 +118,7 @@ def credentials_in(path: Path) -> dict[str, str]:
     try:
         parser.read_string(text_files.read(path.expanduser()))
     except OSError as error:
-        raise StoreMisconfigured(f"cannot read the credentials file {path} ({trouble_with(path, error)})") from None
+        raise StoreMisconfigured(f"cannot read the credentials file {path} ({diagnose_error(path, error)})") from None
     except text_files.BadText as error:
         raise StoreMisconfigured(f"cannot read the credentials file {path} ({error})") from None
     except configparser.Error:
@@ -157,13 +157,13 @@ class S3ObjectStore:
         self._cluster_id = cluster_id
         #: ID of the cluster that owned the prefix when the owner object was last read.
         self._owner: str | None = None
-        self._store = _connect(bucket, {"read_timeout": SILENCE, "timeout": NO_LIMIT}, RETRY)
+        self._store = _connect(bucket, {"read_timeout": READ_TIMEOUT, "timeout": REQUEST_TIMEOUT}, RETRY)
         # Uploads have no read timeout, because it would cover the whole time from the start of an upload to its
         # response.
-        self._uploads = _connect(bucket, {"timeout": PART_TIME}, PART_RETRY)
+        self._uploads = _connect(bucket, {"timeout": PART_TIMEOUT}, PART_RETRY)
 
     @asynccontextmanager
-    async def open(self, digest: str, have: int) -> AsyncIterator[Rest]:
+    async def open(self, digest: str, have: int) -> AsyncIterator[OffsetStream]:
         """Stream a file from byte offset `have`, following the `Source` protocol. Raises NotStored."""
         if self._owner is None:
             # Any cluster may read files. Reading the owner distinguishes a missing bucket from a missing file.
@@ -191,9 +191,9 @@ class S3ObjectStore:
         import obstore
 
         with _Source(source) as file, self._as_store_errors():
-            part_bytes = max(PART_BYTES, -(-source.stat().st_size // MOST_PARTS))
+            part_bytes = max(PART_BYTES, -(-source.stat().st_size // MAX_PARTS))
             request = obstore.put_async(
-                self._uploads, _key(digest), file, chunk_size=part_bytes, max_concurrency=PARTS_AT_A_TIME
+                self._uploads, _key(digest), file, chunk_size=part_bytes, max_concurrency=CONCURRENT_PARTS
             )
             upload = asyncio.ensure_future(request)
             try:
@@ -203,7 +203,7 @@ class S3ObjectStore:
                 file.ended = True
                 # Nothing awaits the upload, so retrieve its exception here.
                 upload.add_done_callback(lambda task: task.cancelled() or task.exception())
-                await asyncio.wait([upload], timeout=TAKE_BACK_S)
+                await asyncio.wait([upload], timeout=UPLOAD_ABORT_TIMEOUT_S)
                 raise
 
     async def put_metadata(self, record: ArtifactMetadata) -> None:
@@ -287,7 +287,7 @@ class S3ObjectStore:
         content = await self._read(OWNER_OBJECT)
         if content is None:
             with self._as_store_errors():
-                await self._sign()
+                await self._create_owner_object()
             content = await self._read(OWNER_OBJECT) or b""
         text = content.decode("utf-8", "replace")
         self._owner = text.removesuffix(INHERITED)
@@ -308,7 +308,7 @@ class S3ObjectStore:
         with self._as_store_errors():
             await obstore.put_async(self._store, key, content, use_multipart=False)
 
-    async def _sign(self) -> None:
+    async def _create_owner_object(self) -> None:
         """Create the owner object with this cluster's ID, unless another cluster creates it first."""
         import obstore
         from obstore.exceptions import AlreadyExistsError, GenericError
@@ -345,7 +345,7 @@ class S3ObjectStore:
             text = f"{self.name} rejected this node's credentials ({type(error).__name__})"
             raise StoreError(f"{text}; check AWS_ACCESS_KEY_ID or object_store_credentials_file") from None
         except (BaseError, FileNotFoundError) as error:
-            raise StoreError(f"{self.name}: {_plain(str(error))}") from None
+            raise StoreError(f"{self.name}: {_redact_error(str(error))}") from None
 
 
 def _key(digest: str) -> str:
@@ -356,7 +356,7 @@ def _metadata_key(cluster_id: str, digest: str) -> str:
     return f"metadata/{cluster_id}/{digest}.json"
 
 
-def _plain(text: str) -> str:
+def _redact_error(text: str) -> str:
     """Return the first line of an error message, without anything that could be a signed URL or a header."""
     line = text.strip().partition("\n")[0]
     return re.sub(r"(?i)([?&]|x-amz-|authorization|credential|signature)\S*", "", line)[:300]
@@ -372,7 +372,7 @@ def _connect(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: Mapping[s
         from obstore.store import S3Store
     except ImportError:
         raise StoreMisconfigured("object stores require the obstore package; install ringrift-cluster[s3]") from None
-    keys = credentials_in(bucket.credentials) if bucket.credentials is not None else {}
+    keys = read_credentials(bucket.credentials) if bucket.credentials is not None else {}
     # Many object stores do not support bulk delete requests.
     config: dict[str, Any] = {"bucket": bucket.bucket, "disable_bulk_delete": True}
     region = bucket.region or keys.get("region") or os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
@@ -386,11 +386,11 @@ def _connect(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: Mapping[s
         config=config,  # type: ignore[arg-type]
         client_options=options,
         retry_config=retry,  # type: ignore[arg-type]
-        credential_provider=_provider(keys) if keys else None,
+        credential_provider=_credential_provider(keys) if keys else None,
     )
 
 
-def _provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
+def _credential_provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
     """Return a credential provider that uses only the keys from a credentials file.
 
     If the keys were passed as settings, obstore would add AWS_SESSION_TOKEN from the environment, although that token

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
-from executors.agent.artifacts.eviction import Inventory, file_rows
+from executors.agent.artifacts.eviction import Inventory, artifact_digests
 from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.context import BATCH, AgentContext
 from executors.storage.store import BlobError
@@ -46,13 +46,13 @@ class Replicator:
         #: Offset of the file at which the next plan continues, or 0 if all files have been planned.
         self.skip = 0
         #: The (digest, target) pairs that involve this node, collected since planning last started from the first file.
-        self._met: set[tuple[str, str]] = set()
+        self._planned_copies: set[tuple[str, str]] = set()
         #: Time at which each copy that this node could push was first seen missing, by (digest, target).
-        self._missing_s: dict[tuple[str, str], float] = {}
+        self._missing_since_s: dict[tuple[str, str], float] = {}
         #: Time of the last failed attempt, by (digest, target).
-        self._tried_s: dict[tuple[str, str], float] = {}
+        self._last_attempt_s: dict[tuple[str, str], float] = {}
         #: Targets that needed a push before. They cannot connect to this node, so later files are pushed immediately.
-        self._left_to_send: set[str] = set()
+        self._push_targets: set[str] = set()
         self.copied = self.sent = 0
         #: Number of copies that this node still has to create, according to the last plan.
         self.waiting = 0
@@ -60,9 +60,9 @@ class Replicator:
     def restart(self) -> None:
         """Restart planning from the first file, and clear the record of earlier failures."""
         self._transfers.backoff.clear()
-        self._missing_s.clear()
-        self._left_to_send.clear()
-        self._met.clear()
+        self._missing_since_s.clear()
+        self._push_targets.clear()
+        self._planned_copies.clear()
         self.skip = 0
 
     async def plan(self, rules: Artifacts, *, at_once: bool) -> None:
@@ -78,36 +78,40 @@ class Replicator:
         overdue = self._overdue(pushable, 0.0 if at_once else rules.push_after_ms / 1000)
         self._remember(assigned + pushable + fallbacks)
         self.waiting = len(assigned)
-        for copy in self._in_turn(assigned, rules.files_per_job):
+        for copy in self._select_copies(assigned, rules.files_per_job):
             if await self._try(copy, self._store if copy.via else self._copy):
                 self.waiting -= 1
-        for copy in self._in_turn(overdue, rules.files_per_job):
+        for copy in self._select_copies(overdue, rules.files_per_job):
             if await self._try(copy, self._send) and not at_once:
-                self._left_to_send.add(copy.target)
+                self._push_targets.add(copy.target)
 
-    def _in_turn(self, copies: list[Copy], limit: int) -> list[Copy]:
+    def _select_copies(self, copies: list[Copy], limit: int) -> list[Copy]:
         """Return up to `limit` copies whose target is not backing off, with the most recently failed copies last."""
         eligible = [copy for copy in copies if not self._transfers.backoff.wait_s(copy.target)]
-        eligible.sort(key=lambda copy: self._tried_s.get((copy.digest, copy.target), float("-inf")))
+        eligible.sort(key=lambda copy: self._last_attempt_s.get((copy.digest, copy.target), float("-inf")))
         return eligible[:limit]
 
     async def _try(self, copy: Copy, transfer: Callable[[Copy], Awaitable[bool]]) -> bool:
         key = copy.digest, copy.target
         # Record the attempt first, so that a copy whose exception aborts this round does not go first in the next
         # round.
-        self._tried_s[key] = self._context.clock.boot_s()
+        self._last_attempt_s[key] = self._context.clock.boot_s()
         succeeded = await transfer(copy)
         if succeeded:
-            self._tried_s.pop(key, None)
+            self._last_attempt_s.pop(key, None)
         return succeeded
 
     def _remember(self, planned: list[Copy]) -> None:
         """Record the planned copies. Once all files are planned, stop tracking copies that are no longer needed."""
-        self._met.update((copy.digest, copy.target) for copy in planned)
+        self._planned_copies.update((copy.digest, copy.target) for copy in planned)
         if not self.skip:
-            self._missing_s = {key: time_s for key, time_s in self._missing_s.items() if key in self._met}
-            self._tried_s = {key: time_s for key, time_s in self._tried_s.items() if key in self._met}
-            self._met.clear()
+            self._missing_since_s = {
+                key: time_s for key, time_s in self._missing_since_s.items() if key in self._planned_copies
+            }
+            self._last_attempt_s = {
+                key: time_s for key, time_s in self._last_attempt_s.items() if key in self._planned_copies
+            }
+            self._planned_copies.clear()
 
     async def _copy(self, copy: Copy) -> bool:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
@@ -133,13 +137,13 @@ class Replicator:
 
     def _overdue(self, missing: list[Copy], wait_s: float) -> list[Copy]:
         """Return the copies that have been missing for `wait_s` or whose target cannot fetch them, oldest first."""
-        due = [c for c in missing if self._missing_for_s(c) >= wait_s or c.target in self._left_to_send]
-        return sorted(due, key=lambda c: self._missing_s[c.digest, c.target])
+        due = [c for c in missing if self._missing_for_s(c) >= wait_s or c.target in self._push_targets]
+        return sorted(due, key=lambda c: self._missing_since_s[c.digest, c.target])
 
     def _missing_for_s(self, copy: Copy) -> float:
         """Return the number of seconds since a missing copy first appeared in this node's plans."""
         now = self._context.clock.boot_s()
-        return now - self._missing_s.setdefault((copy.digest, copy.target), now)
+        return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
 
     async def _send(self, copy: Copy) -> bool:
         """Push a file to its target node. Return whether the target now has the file."""
@@ -168,12 +172,12 @@ class GatewayStorage:
         self._context = context
         self._store_peer = store_peer
         self._made: set[str] = set()
-        self._news = context.transfers.to_report
+        self._has_new_files = context.transfers.to_report
 
     def made(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
         self._made.update(digests)
-        self._news.set()
+        self._has_new_files.set()
 
     def replicate_now(self) -> None:
         """Do nothing, because the gateway replicates the SSH host's files."""
@@ -187,15 +191,17 @@ class GatewayStorage:
         while True:
             try:
                 if leftover is None:
-                    leftover = (await self._context.read(lambda state: file_rows(state, self._context.peer))).held
+                    leftover = (
+                        await self._context.read(lambda state: artifact_digests(state, self._context.peer))
+                    ).held
                     self.made(leftover)
                 await self._move()
             except ReplicaError as error:
                 log.info("event=holders_not_moved peer=%s error=%s", self._context.peer, error)
                 await asyncio.sleep(RETRY_S)
                 continue
-            await self._news.wait()
-            self._news.clear()
+            await self._has_new_files.wait()
+            self._has_new_files.clear()
 
     async def _move(self) -> None:
         arrived = self._context.transfers.arrived

@@ -26,7 +26,7 @@ from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.artifacts.orphans import NodeOrphans
 from executors.agent.artifacts.replication import Replicator
 from executors.agent.context import BATCH, AgentContext
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.storage.store import BlobError
 from executors.types import Fetching, StorageStatus
 from statemachine.commands import Command
@@ -38,12 +38,12 @@ from statemachine.state import State
 log = logging.getLogger(__name__)
 
 #: Maximum number of concurrent fetches for clients that request a file from this node.
-MOST_BROUGHT = 16
+MAX_CONCURRENT_FETCHES = 16
 #: Files that arrive within this window are reported in one batch.
-GATHER_S = 0.05
+REPORT_BATCH_WINDOW_S = 0.05
 
 
-def _orders(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
+def _read_storage_inputs(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
     """Return the artifact settings, the count of requested syncs, and this node's files reported as corrupt."""
     doubted = {d for d in state.index.doubted if peer in state.artifacts[d].doubted}
     return state.artifact_rules, state.cluster.syncs, doubted
@@ -77,7 +77,7 @@ class StorageService:
         self._syncs: int | None = None
         self._listed_s = self._planned_s = float("-inf")
         #: Fetches in progress for client requests, by digest.
-        self._bringing: dict[str, asyncio.Task[None]] = {}
+        self._client_fetches: dict[str, asyncio.Task[None]] = {}
         self._last_error = ""
         #: Whether an error occurred during the current check.
         self._failed = False
@@ -97,7 +97,9 @@ class StorageService:
             quarantined=self.scrubber.quarantined,
             fetched_files=transfers.fetched_files,
             fetched_bytes=transfers.fetched_bytes,
-            fetching=tuple(Fetching(d, f.size_bytes, f.arrived_bytes) for d, f in sorted(transfers.under_way.items())),
+            fetching=tuple(
+                Fetching(d, f.size_bytes, f.arrived_bytes) for d, f in sorted(transfers.active_downloads.items())
+            ),
             waiting=self.replicator.waiting,
             last_error=self._last_error or (self.audit.trouble if self.audit else ""),
             orphans=self.orphans.counts,
@@ -105,12 +107,12 @@ class StorageService:
 
     def bring(self, digest: str) -> None:
         """Start fetching a file that a client requested, using this node's permissions instead of the client's."""
-        if digest not in self._bringing and len(self._bringing) < MOST_BROUGHT:
-            task = asyncio.create_task(self._bring(digest), name=f"fetch of {digest}", context=Context())
-            self._bringing[digest] = task
-            task.add_done_callback(lambda _: self._bringing.pop(digest, None))
+        if digest not in self._client_fetches and len(self._client_fetches) < MAX_CONCURRENT_FETCHES:
+            task = asyncio.create_task(self._fetch_for_client(digest), name=f"fetch of {digest}", context=Context())
+            self._client_fetches[digest] = task
+            task.add_done_callback(lambda _: self._client_fetches.pop(digest, None))
 
-    async def _bring(self, digest: str) -> None:
+    async def _fetch_for_client(self, digest: str) -> None:
         try:
             artifact = await self._context.resolved(digest)
             if await self.inventory.make_room(digest, artifact.size_bytes):
@@ -149,7 +151,7 @@ class StorageService:
             try:
                 await step()
             except (ReplicaError, BlobError, OSError) as error:
-                cause = trouble_with(self._context.blobs.root, error) if isinstance(error, OSError) else error
+                cause = diagnose_error(self._context.blobs.root, error) if isinstance(error, OSError) else error
                 self._fail(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", step.__name__.strip("_"), self._last_error)
                 await asyncio.sleep(self._context.options.storage_every_s)
@@ -162,7 +164,7 @@ class StorageService:
     async def _report(self) -> None:
         transfers = self._transfers
         await transfers.to_report.wait()
-        await asyncio.sleep(GATHER_S)
+        await asyncio.sleep(REPORT_BATCH_WINDOW_S)
         transfers.to_report.clear()
         arrived = sorted(transfers.arrived)[:BATCH]
         corrupt = sorted(transfers.wrong)[:BATCH]
@@ -182,13 +184,13 @@ class StorageService:
 
     async def _check(self) -> None:
         """Run the storage tasks that are due, then wait for the next check."""
-        (rules, syncs, doubted) = await self._context.read(partial(_orders, peer=self._context.peer))
+        (rules, syncs, doubted) = await self._context.read(partial(_read_storage_inputs, peer=self._context.peer))
         self.scrubber.every_ms = rules.scrub_ms
         self.scrubber.doubted |= doubted
         asked, self._syncs = self._syncs is not None and syncs != self._syncs, syncs
         asked, self._urgent = asked or self._urgent, False
         try:
-            await self._do_due(rules, asked=asked)
+            await self._run_due_tasks(rules, asked=asked)
         except (ReplicaError, BlobError, OSError):
             self._urgent |= asked  # Retry the requested sync in full.
             raise
@@ -199,7 +201,7 @@ class StorageService:
             return
         self._check_requested.clear()
 
-    async def _do_due(self, rules: Artifacts, *, asked: bool) -> None:
+    async def _run_due_tasks(self, rules: Artifacts, *, asked: bool) -> None:
         """Run the listing, replication and bucket audit if they are due, or if `asked` is true."""
         now = self._context.clock.boot_s()
         if asked:
@@ -231,7 +233,7 @@ class StorageService:
 
     async def _update_ownership(self) -> None:
         """Restore orphans that are now listed, and write metadata for new files and promoted or demoted models."""
-        await self.inventory.take_back_listed()
+        await self.inventory.restore_listed_orphans()
         champions = await self._cluster.read(lambda state: dict(state.index.champions))
         models: list[str] = []
         if champions != self._champions:

@@ -21,13 +21,13 @@ from executors.types import Report
 from statemachine.settings.templates import Template
 
 #: Timeout for one engine response, and the idle time after which the engine is stopped.
-ANSWER_S, IDLE_S = 120.0, 300.0
+RESPONSE_TIMEOUT_S, IDLE_S = 120.0, 300.0
 #: Grace period between closing the engine's input and SIGKILL.
 GRACE_S = 2.0
 #: Interval for checking that the engine is still running while waiting for it.
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 #: Maximum number of model moves between two moves of the user.
-MAX_ROUND = 500
+MAX_CONSECUTIVE_MODEL_MOVES = 500
 
 
 class GameProgram:
@@ -52,7 +52,7 @@ class GameProgram:
         self._idle_s = idle_s
         self._clock = clock
         self._closed = threading.Event()
-        self._asking = False
+        self._request_in_progress = False
         #: Set once the engine has exited and its directory has been deleted.
         self._over = threading.Event()
         #: Protects the pipes, so that they are closed only when no request is in progress.
@@ -82,7 +82,7 @@ class GameProgram:
 
     @property
     def runs(self) -> bool:
-        return not self._over.is_set() and not self._should_end()
+        return not self._over.is_set() and not self._should_stop()
 
     def close(self) -> None:
         """Kill the engine without waiting for it to exit. Thread-safe."""
@@ -100,8 +100,8 @@ class GameProgram:
         """
         history, turns = list(moves), [self.turn(moves)]
         while (turn := turns[-1]).moves and turn.player != player:
-            if len(turns) > MAX_ROUND:
-                raise NoTurn(f"player {player} did not get a turn within {MAX_ROUND} moves")
+            if len(turns) > MAX_CONSECUTIVE_MODEL_MOVES:
+                raise NoTurn(f"player {player} did not get a turn within {MAX_CONSECUTIVE_MODEL_MOVES} moves")
             history.append(turn.choice)
             turns[-1] = replace(turn, move=turn.moves[turn.choice])
             turns.append(self.turn(history))
@@ -110,17 +110,17 @@ class GameProgram:
     def turn(self, moves: Sequence[str]) -> Turn:
         """Return the position after `moves`. Raises the same exceptions as `play`."""
         with self._lock:
-            self._asking = True
+            self._request_in_progress = True
             try:
-                deadline_s = self._clock() + ANSWER_S
-                self._write(engine_protocol.question(moves), deadline_s)
+                deadline_s = self._clock() + RESPONSE_TIMEOUT_S
+                self._write(engine_protocol.encode_request(moves), deadline_s)
                 return engine_protocol.read(self._line(deadline_s))
             except NoTurn:
                 self.close()  # Later output could no longer be matched to a request.
                 raise
             finally:
                 self.used_s = self._clock()
-                self._asking = False
+                self._request_in_progress = False
 
     def _write(self, data: bytes, until_s: float) -> None:
         while data:
@@ -136,7 +136,7 @@ class GameProgram:
             if data := os.read(self._reader, 65536):
                 self._rest += data
             else:
-                self._over.wait(LOOK_S)  # The engine has closed its output, so it is about to exit.
+                self._over.wait(POLL_INTERVAL_S)  # The engine has closed its output, so it is about to exit.
         line, _, self._rest = self._rest.partition(b"\n")
         return line
 
@@ -147,9 +147,9 @@ class GameProgram:
             if self._over.is_set():
                 raise self._ended()
             if self._clock() >= until_s:
-                raise NoTurn(f"the engine did not respond within {ANSWER_S:.0f} s")
+                raise NoTurn(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
             readers, writers = ([], [pipe]) if pipe == self._writer else ([pipe], [])
-            ready = any(select.select(readers, writers, [], LOOK_S))
+            ready = any(select.select(readers, writers, [], POLL_INTERVAL_S))
 
     def _ended(self) -> NoTurn:
         report = self._report
@@ -161,12 +161,12 @@ class GameProgram:
             return NoTurn(f"the engine exited unexpectedly after {report.seconds:.0f} s")
         return NoTurn(report.error)
 
-    def _should_end(self) -> bool:
-        return self._closed.is_set() or (not self._asking and self._clock() - self.used_s > self._idle_s)
+    def _should_stop(self) -> bool:
+        return self._closed.is_set() or (not self._request_in_progress and self._clock() - self.used_s > self._idle_s)
 
     def _run(self) -> None:
         try:
-            self._report = self._trial.run(interrupted=self._should_end, pipes=self._pipes)
+            self._report = self._trial.run(interrupted=self._should_stop, pipes=self._pipes)
         except (TrialError, OSError) as error:
             self._error = str(error)
         shutil.rmtree(self._place, ignore_errors=True)

@@ -15,24 +15,24 @@ from msgspec import Struct, field
 
 from executors.agent.context import AgentContext
 from executors.agent.interactive.engine_process import GameProgram
-from executors.agent.interactive.single_flight import SharedAnswers
-from executors.agent.interactive.stage_programs import NoProgram, bring, find
+from executors.agent.interactive.single_flight import SingleFlightCache
+from executors.agent.interactive.stage_programs import ProgramUnavailable, find, prepare_stage_program
 from executors.engines.protocol import NoTurn, Turn
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
 
 #: Maximum numbers of concurrent engines, pending move requests, and responses cached for clients that retry.
-PROGRAMS, WAITING, REMEMBERED = 2, 16, 16
+MAX_PROGRAMS, MAX_PENDING_REQUESTS, MAX_CACHED_RESULTS = 2, 16, 16
 #: An engine that has been idle for this long may be replaced by the engine of another model.
-SPARE_S = 30.0
+REPLACEABLE_AFTER_S = 30.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.play", "{config}", "{model}"))
 
 
-class TooManyPlayed(Exception):  # noqa: N818 - an answer
+class TooManyPlayRequests(Exception):  # noqa: N818 - an answer
     """This node is busy with other players. Use another node or retry later."""
 
 
-class _Running(Struct):
+class _RunningEngine(Struct):
     """A running engine, the template and parameters that it was started with, and a lock that serializes requests."""
 
     program: GameProgram
@@ -42,7 +42,7 @@ class _Running(Struct):
 
     def spare(self, now_s: float) -> bool:
         """Return whether this engine is idle and may be replaced by the engine of another model."""
-        return not self.turn.locked() and now_s - self.program.used_s >= SPARE_S
+        return not self.turn.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
 
 
 class PlayedGames:
@@ -54,9 +54,9 @@ class PlayedGames:
         shutil.rmtree(self._folder, ignore_errors=True)  # Left behind if the node was killed.
         self._numbers = itertools.count()
         #: Running engines, by model digest.
-        self._running: dict[str, _Running] = {}
+        self._running: dict[str, _RunningEngine] = {}
         self._starting = asyncio.Lock()
-        self._answers = SharedAnswers[tuple[str, int, tuple[str, ...]], tuple[Turn, ...]](REMEMBERED)
+        self._answers = SingleFlightCache[tuple[str, int, tuple[str, ...]], tuple[Turn, ...]](MAX_CACHED_RESULTS)
         self._closed = False
 
     def close(self) -> None:
@@ -72,8 +72,8 @@ class PlayedGames:
         and a retry receives its result.
         """
         request_key = model, player, moves
-        if request_key not in self._answers and self._answers.waiting >= WAITING:
-            raise TooManyPlayed(f"too many pending move requests on this node (limit {WAITING})")
+        if request_key not in self._answers and self._answers.waiting >= MAX_PENDING_REQUESTS:
+            raise TooManyPlayRequests(f"too many pending move requests on this node (limit {MAX_PENDING_REQUESTS})")
         turns = await self._answers.get(request_key, partial(self._play, *request_key), within_s)
         self._answers.forget(request_key)  # Do not cache: a different engine may serve the next identical request.
         return turns
@@ -84,13 +84,13 @@ class PlayedGames:
         async with running.turn:
             return await asyncio.to_thread(running.program.play, moves, player)
 
-    async def _program(self, model: str) -> _Running:
+    async def _program(self, model: str) -> _RunningEngine:
         """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayed."""
         context = self._context
         try:
             stage_program = await context.read(lambda state: find(state, "play", "model", model, BUILT_IN))
-            template, path = await bring(context, stage_program, model)
-        except (NoProgram, ReplicaError) as error:
+            template, path = await prepare_stage_program(context, stage_program, model)
+        except (ProgramUnavailable, ReplicaError) as error:
             raise NoTurn(str(error)) from error
         existing = self._running.get(model)
         if (
@@ -99,7 +99,7 @@ class PlayedGames:
             and (existing.template, existing.params) == (template, stage_program.params)
         ):
             return existing
-        await self._make_room(model)
+        await self._free_engine_slot(model)
         if self._closed:
             raise NoTurn("this node is shutting down")
         work_dir = self._folder / str(next(self._numbers))
@@ -112,18 +112,18 @@ class PlayedGames:
             stage_program.params,
             clock=context.clock.boot_s,
         )
-        self._running[model] = _Running(program, template, stage_program.params)
+        self._running[model] = _RunningEngine(program, template, stage_program.params)
         return self._running[model]
 
-    async def _make_room(self, model: str) -> None:
+    async def _free_engine_slot(self, model: str) -> None:
         """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
         now_s = self._context.clock.boot_s()
         other_models = [name for name, engine in self._running.items() if name != model and engine.program.runs]
         to_stop = [name for name in self._running if name not in other_models]
-        if len(other_models) >= PROGRAMS:
+        if len(other_models) >= MAX_PROGRAMS:
             least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
             if not self._running[least_recent].spare(now_s):
-                raise TooManyPlayed(f"users are already playing against {PROGRAMS} other models on this node")
+                raise TooManyPlayRequests(f"users are already playing against {MAX_PROGRAMS} other models on this node")
             to_stop.append(least_recent)
         for name in to_stop:
             program = self._running.pop(name).program

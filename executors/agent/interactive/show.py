@@ -14,8 +14,8 @@ from threading import Event
 from types import MappingProxyType
 
 from executors.agent.context import AgentContext
-from executors.agent.interactive.single_flight import SharedAnswers
-from executors.agent.interactive.stage_programs import NoProgram, bring, find, in_place
+from executors.agent.interactive.single_flight import SingleFlightCache
+from executors.agent.interactive.stage_programs import ProgramUnavailable, find, in_place, prepare_stage_program
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import positions
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
@@ -23,9 +23,9 @@ from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
 
 #: Maximum numbers of concurrent programs, pending requests and cached games.
-PROGRAMS, WAITING, REMEMBERED = 2, 16, 16
+MAX_PROGRAMS, MAX_PENDING_REQUESTS, MAX_CACHED_RESULTS = 2, 16, 16
 #: Timeout and grace period for one run of the program.
-PROGRAM_S, GRACE_S = 120.0, 2.0
+PROGRAM_TIMEOUT_S, GRACE_S = 120.0, 2.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.show", "{games}", "{number}"))
 
 
@@ -33,7 +33,7 @@ class NotShown(Exception):  # noqa: N818 - an answer
     """A game cannot be shown. The message gives the reason."""
 
 
-class TooMany(NotShown):
+class TooManyShowRequests(NotShown):
     """This node has too many pending requests to show games. Retry later."""
 
 
@@ -42,11 +42,11 @@ class ShownGames:
 
     def __init__(self, context: AgentContext) -> None:
         self._context = context
-        self._places = asyncio.Queue[Path]()
-        for place in range(PROGRAMS):
-            self._places.put_nowait(context.data_dir / "shown" / str(place))
+        self._work_dirs = asyncio.Queue[Path]()
+        for place in range(MAX_PROGRAMS):
+            self._work_dirs.put_nowait(context.data_dir / "shown" / str(place))
         #: Games by (file digest, game number).
-        self._games = SharedAnswers[tuple[str, int], tuple[Position, ...]](REMEMBERED)
+        self._games = SingleFlightCache[tuple[str, int], tuple[Position, ...]](MAX_CACHED_RESULTS)
         self._closed = Event()
 
     def close(self) -> None:
@@ -60,25 +60,27 @@ class ShownGames:
         result.
         """
         game = digest, number
-        if game not in self._games and self._games.waiting >= WAITING:
-            raise TooMany(f"too many pending requests to show games on this node (limit {WAITING})")
+        if game not in self._games and self._games.waiting >= MAX_PENDING_REQUESTS:
+            raise TooManyShowRequests(
+                f"too many pending requests to show games on this node (limit {MAX_PENDING_REQUESTS})"
+            )
         return await self._games.get(game, partial(self._read, digest, number), within_s)
 
     async def _read(self, digest: str, number: int) -> tuple[Position, ...]:
         context = self._context
         try:
             stage_program = await context.read(lambda state: find(state, "show", "games", digest, BUILT_IN))
-            program, path = await bring(context, stage_program, digest)
-        except (NoProgram, ReplicaError) as error:
+            program, path = await prepare_stage_program(context, stage_program, digest)
+        except (ProgramUnavailable, ReplicaError) as error:
             raise NotShown(str(error)) from error
-        work_dir = await self._places.get()
+        work_dir = await self._work_dirs.get()
         try:
             # Use a separate thread, because jobs need the agent's disk threads.
             return await asyncio.to_thread(
                 run, work_dir, program, path, stage_program.config, number, stage_program.params, self._closed.is_set
             )
         finally:
-            self._places.put_nowait(work_dir)
+            self._work_dirs.put_nowait(work_dir)
 
 
 def run(
@@ -99,7 +101,7 @@ def run(
         place.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}
         trial = Trial(place, in_place(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S)
-        report = trial.run(stop_after_s=PROGRAM_S, interrupted=interrupted)
+        report = trial.run(stop_after_s=PROGRAM_TIMEOUT_S, interrupted=interrupted)
         if report.ended_by != "itself":
             raise NotShown(f"the show program was stopped by {report.ended_by} after {report.seconds:.0f} s")
         if report.exit_code:

@@ -1,4 +1,4 @@
-"""`SharedAnswers`: runs a slow computation once and shares its result among identical requests."""
+"""`SingleFlightCache`: runs a slow computation once and shares its result among identical requests."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class SharedAnswers(Generic[K, V]):
+class SingleFlightCache(Generic[K, V]):
     """Deduplicates concurrent computations and caches recent results. Use it from a single event loop."""
 
     def __init__(self, remembered: int) -> None:
-        self._remembered = remembered
+        self._max_cached = remembered
         #: Tasks by request, ordered from least to most recently requested.
         self._answers: dict[K, asyncio.Task[V]] = {}
 
@@ -41,7 +41,7 @@ class SharedAnswers(Generic[K, V]):
             if task.done() and (task.cancelled() or task.exception() is not None):
                 self.forget(question)  # The cause of the failure may be fixed before the next request.
             finished_keys = [key for key, cached_task in self._answers.items() if cached_task.done()]
-            for expired_key in finished_keys[: max(len(finished_keys) - self._remembered, 0)]:
+            for expired_key in finished_keys[: max(len(finished_keys) - self._max_cached, 0)]:
                 del self._answers[expired_key]
 
     def forget(self, question: K) -> None:

@@ -27,11 +27,11 @@ from statemachine.work import project_versions
 StageName = Literal["show", "play"]
 
 
-class NoProgram(Exception):  # noqa: N818 - an answer
+class ProgramUnavailable(Exception):  # noqa: N818 - an answer
     """A stage's program or its input file is not available. The message gives the reason."""
 
 
-class NotFetched(NoProgram):
+class NotFetched(ProgramUnavailable):
     """A file could not be fetched or stored on this node. The failure may be transient."""
 
 
@@ -82,18 +82,20 @@ def with_version(state: State, stage_program: StageProgram, digest_prefix: str) 
         else None
     )
     if version is None:
-        raise NoProgram(f"version {digest_prefix} of the project is no longer available")
+        raise ProgramUnavailable(f"version {digest_prefix} of the project is no longer available")
     return replace(stage_program, version=version, packed=queries.resolve(state, "project", version.digest))
 
 
-async def bring(context: AgentContext, stage_program: StageProgram, digest: str) -> tuple[Template, Path]:
+async def prepare_stage_program(
+    context: AgentContext, stage_program: StageProgram, digest: str
+) -> tuple[Template, Path]:
     """Fetch the input file and build the project. Return the template and the file path. Raises NoProgram."""
     try:
         path = await context.on_disk(context.blobs.touch, digest)
         path = path or await context.transfers.fetch(stage_program.file, partial(context.resolved, digest))
         return await _program(context, stage_program), path
     except (BuildFailed, BadTree) as error:
-        raise NoProgram(str(error)) from error
+        raise ProgramUnavailable(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
         raise NotFetched(str(error)) from error
 
@@ -101,14 +103,16 @@ async def bring(context: AgentContext, stage_program: StageProgram, digest: str)
 async def _program(context: AgentContext, stage_program: StageProgram) -> Template:
     program, packed, projects = stage_program.program, stage_program.packed, context.projects
     if program is None:
-        raise NoProgram(
+        raise ProgramUnavailable(
             f"the `{stage_program.stage}` stage of config/{stage_program.config} "
             "refers to a template that does not exist"
         )
     if not program.project:
         return program
     if stage_program.version is None or packed is None or projects is None:
-        raise NoProgram(f"project {program.project} has no code version; add one with `ringrift-node workload update`")
+        raise ProgramUnavailable(
+            f"project {program.project} has no code version; add one with `ringrift-node workload update`"
+        )
     resolve_holders = partial(context.resolved, packed.digest)
     tree = await projects.tree(stage_program.version, partial(context.transfers.fetch, packed, resolve_holders))
     return in_tree(program, stage_program.version, tree)

@@ -20,7 +20,7 @@ from executors.process import control as process_control
 from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.results import collect
-from executors.results.outcome import Failure, Success, is_below_out
+from executors.results.outcome import Failure, Success, is_inside_out_dir
 from executors.results.progress import ProgressReader
 from executors.storage.file_copies import NotInstalled
 from executors.text.files import BadText
@@ -32,7 +32,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 #: The shim stops the program if this process does not renew the lease within this time.
 LEASE_S = 300.0
 RENEW_S = 30.0
@@ -58,9 +58,9 @@ class Trial:
         program_env_file: Path | None = None,
     ) -> None:
         """Validate the template and prepare the job directory. Raises TrialError."""
-        if problems := templates.validate(template) or output_patterns.slow(template):
+        if problems := templates.validate(template) or output_patterns.slow_pattern_errors(template):
             raise TrialError("; ".join(problems))
-        if engine_error := engine_modes.unplayed(template.argv, params.get("engine", "")):
+        if engine_error := engine_modes.unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)
         self._process: ProcessIdentity | None = None
         self._inherited = dict(os.environ if inherited is None else inherited)
@@ -132,7 +132,7 @@ class Trial:
                 last_progress = new_progress
                 on_progress(new_progress)
             process_control.reap(process.pid)
-            time.sleep(LOOK_S)  # Progress is written to files, so it must be polled.
+            time.sleep(POLL_INTERVAL_S)  # Progress is written to files, so it must be polled.
         ended_s = time.monotonic()
         last_progress = self.folder.progress(reader) or last_progress
         return self._report(
@@ -180,7 +180,7 @@ class Trial:
     def _outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
         outputs = []
         for output in success.outputs:
-            path = self.folder.output(output.path) if is_below_out(output.path) else None
+            path = self.folder.output(output.path) if is_inside_out_dir(output.path) else None
             if path is None:
                 return (), f"result.json lists the output {output.path!r}, which is not in out/"
             outputs.append(Made(output.path, output.kind, path.stat().st_size, output.counts))

@@ -7,8 +7,8 @@
     ENDED      determine the outcome, store the outputs and report the result until the cluster responds
     REPORTED   keep the job until the local cluster state shows it as finished
 
-`BEFORE` and `AFTER` list the steps that run before and after the job process. `reconcile` decides whether a job runs on
-this node, and `restart_policy` decides whether a failed process is restarted.
+`PRE_RUN_STEPS` and `POST_RUN_STEPS` list the steps that run before and after the job process. `reconcile` decides
+whether a job runs on this node, and `restart_policy` decides whether a failed process is restarted.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ import msgspec
 
 from executors.agent.context import AgentContext
 from executors.agent.reconcile import LocalJob, Phase
-from executors.agent.runner.restart_policy import after_restarts
+from executors.agent.runner.restart_policy import with_restart_count
 from executors.agent.runner.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
 from executors.agent.runner.steps.inputs import fetch_inputs
-from executors.agent.runner.steps.losses import keep_losses
+from executors.agent.runner.steps.losses import record_losses
 from executors.agent.runner.steps.orders import Cancelled, Orders
 from executors.agent.runner.steps.players import prepare_players
-from executors.agent.runner.steps.program import make_folder, require_template, start_program
+from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
 from executors.agent.runner.steps.progress import ProgressReports
 from executors.agent.runner.steps.project import prepare_project
 from executors.agent.runner.steps.restarts import confirm_restart, restart, wait_for_restart
-from executors.agent.runner.steps.results import collect, judge, publish, refuse_repeated_games
-from executors.agent.runner.steps.step import End, JobContext, LocalRestarts, NotStarted, Prepared
+from executors.agent.runner.steps.results import collect, judge, publish, reject_duplicate_games
+from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestarts, NotStarted, PreparedJob
 from executors.agent.state_db import JobRecord
 from executors.backoff import Backoff
 from executors.jobs.job_dir import Checkpoint, JobDir
 from executors.process.control import ProcessIdentity
-from executors.results.outcome import Failure, fails_over_cuda
+from executors.results.outcome import Failure, may_be_gpu_fault
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
@@ -61,23 +61,23 @@ _decode_assignment = msgspec.msgpack.Decoder(Assignment).decode
 _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 
 #: Steps that run in order before the job process starts. Each may raise Cancelled, NotStarted or OSError.
-BEFORE: tuple[Callable[[JobContext, Prepared], Awaitable[None]], ...] = (
+PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
     require_template,
     fetch_inputs,
     prepare_project,
     prepare_players,
     restore_checkpoint,
     confirm_restart,
-    make_folder,
+    create_job_dir,
 )
 #: Steps that run in order after the job process has exited.
-AFTER: tuple[Callable[[JobContext, End], Awaitable[None]], ...] = (
+POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] = (
     collect,
-    keep_losses,
+    record_losses,
     judge,
     restart,
     save_after_failure,
-    refuse_repeated_games,
+    reject_duplicate_games,
     publish,
 )
 
@@ -101,7 +101,7 @@ class JobRunner:
         #: Error class of the job's failure, or empty if the job did not fail.
         self.error_class = ""
         #: Whether the job failed with a CUDA error that a faulty GPU could have caused.
-        self.over_cuda = False
+        self.failed_with_cuda_error = False
         self._starting_report: asyncio.Future[Result | None] | None = None
         self.use_job_dir()
 
@@ -166,9 +166,9 @@ class JobRunner:
         This is infinite until the cluster has responded to this node process. The responses then determine who owns the
         job.
         """
-        if not self.context.heard_s:
+        if not self.context.last_heartbeat_s:
             return math.inf
-        return self.context.heard_s + self.job.lease_ms / 1000 - self.context.options.margin_s
+        return self.context.last_heartbeat_s + self.job.lease_ms / 1000 - self.context.options.margin_s
 
     @property
     def is_alive(self) -> bool:
@@ -263,21 +263,23 @@ class JobRunner:
 
     async def _start(self) -> None:
         """Run the preparation steps and start the job process. Raises Cancelled and NotStarted."""
-        prepared = Prepared()
+        prepared = PreparedJob()
         try:
-            for step in BEFORE:
+            for step in PRE_RUN_STEPS:
                 await step(self, prepared)
                 self.orders.check()
         except OSError as error:
             raise NotStarted("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)
 
-    async def _finish(self) -> End:
-        """Run the `AFTER` steps and return the outcome. If a restart is scheduled, the phase becomes `WAITING`."""
+    async def _finish(self) -> JobOutcome:
+        """Run the `POST_RUN_STEPS` steps and return the outcome. If a restart is scheduled, the phase becomes
+        `WAITING`.
+        """
         self.phase = Phase.ENDED
         self.context.wake()
-        end = End()
-        for step in AFTER:
+        end = JobOutcome()
+        for step in POST_RUN_STEPS:
             await step(self, end)
             if end.over:
                 break
@@ -302,7 +304,7 @@ class JobRunner:
             restart_count = self.restarts.begun
             log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
             message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
-            failure = replace(self.restarts.failure, error=after_restarts(restart_count, message))
+            failure = replace(self.restarts.failure, error=with_restart_count(restart_count, message))
             await self.close(failure.command(self.job, self.context.clock.wall_ms()))
 
     async def _wait_for_end(self) -> None:
@@ -341,7 +343,7 @@ class JobRunner:
         self.error_class = "" if published else "unknown"
         if isinstance(command, FailJob):
             self.error_class = command.error_class
-            self.over_cuda = fails_over_cuda(command.error_class, command.error)
+            self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
             context.failed += command.error_class != "stopped"
         context.note(context.state_db.reported, self.key)
         await context.driver.clear(self.folder, checkpoint=self.job.work if published else "")
@@ -366,7 +368,7 @@ class JobRunner:
 
     def _failure_report(self, failure: Failure) -> FailJob:
         """Build the command that reports a failure, including the number of preceding restarts."""
-        failure = replace(failure, error=after_restarts(self.restarts.count, failure.error))
+        failure = replace(failure, error=with_restart_count(self.restarts.count, failure.error))
         return failure.command(self.job, self.context.clock.wall_ms())
 
 

@@ -112,7 +112,9 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
             if runner.phase is Phase.REPORTED and key not in assigned and key not in self.tasks:
                 del self[key]
                 template, succeeded = runner.assignment.work.spec.template, not runner.error_class
-                self.node.suspects.ended(runner.job, template, succeeded=succeeded, over_cuda=runner.over_cuda)
+                self.node.suspects.ended(
+                    runner.job, template, succeeded=succeeded, over_cuda=runner.failed_with_cuda_error
+                )
                 self.context.note(self.context.state_db.forget, key)
                 self.freed(runner.job.gpus)
 

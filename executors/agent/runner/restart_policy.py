@@ -5,8 +5,8 @@ The failure is reported to the cluster if any of these conditions holds:
 - The template has no restart policy.
 - The process was stopped on request or because its lease expired.
 - Some of the job's processes remain. Two runs of one job must never overlap.
-- The error class is in `NEVER` (oom, preempted, timeout, no_output, ...), because the failure would recur or the
-  machine is being reclaimed.
+- The error class is in `NON_RESTARTABLE_ERRORS` (oom, preempted, timeout, no_output, ...), because the failure would
+  recur or the machine is being reclaimed.
 - The policy does not list the error class.
 - The policy's maximum number of restarts has been reached.
 - The lease has expired, so another node may already be running the job.
@@ -25,7 +25,7 @@ from executors.process.shim_client import ExitRecord
 from statemachine.settings.templates import Restart
 
 #: Error classes that are never restarted, regardless of the template, with the reason for each.
-NEVER = {
+NON_RESTARTABLE_ERRORS = {
     "oom": "the job would run out of memory again on this node",
     "preempted": "the machine is being reclaimed",
     "timeout": "the job has reached its timeout",
@@ -64,8 +64,8 @@ def restart_delay_s(policy: Restart, failed: FailedProgram, now_s: float, draw: 
         raise NoRestart("the job was stopped on request")
     if not failed.gone:
         raise NoRestart("some of the job's processes survived SIGKILL")
-    if failed.error_class in NEVER:
-        raise NoRestart(f"{failed.error_class}: {NEVER[failed.error_class]}")
+    if failed.error_class in NON_RESTARTABLE_ERRORS:
+        raise NoRestart(f"{failed.error_class}: {NON_RESTARTABLE_ERRORS[failed.error_class]}")
     if failed.error_class not in policy.on:
         raise NoRestart(f"the template does not enable restarts for error class {failed.error_class}")
     if failed.restarts >= policy.attempts:
@@ -84,14 +84,14 @@ def backoff_s(policy: Restart, restarts: int, draw: float) -> float:
     return wait_s * (1 + policy.jitter_percent / 100 * draw)
 
 
-def ended_by_itself(ended: ExitRecord | None, stop_cause: str) -> bool:
+def exited_without_stop_request(ended: ExitRecord | None, stop_cause: str) -> bool:
     """Return whether a process exited or failed to start without a stop request. `ended` is None if the shim was
     killed.
     """
     return not stop_cause and (ended is None or ended.cause in ("exited", "spawn"))
 
 
-def after_restarts(restarts: int, error: str) -> str:
+def with_restart_count(restarts: int, error: str) -> str:
     """Prefix an error message with the number of restarts that preceded the error, if any."""
     if not restarts:
         return error

@@ -12,7 +12,7 @@ from executors.text import files as text_files
 from statemachine.settings import Host
 
 #: A host name or IP address with an optional port. An IPv6 address needs brackets if it has a port.
-_FORM = re.compile(r"(?:\[(?P<v6>[^\[\]]+)\]|(?P<name>[^\s/@:\[\]]+))(?::(?P<port>\d{1,5}))?")
+_ADDRESS_PATTERN = re.compile(r"(?:\[(?P<v6>[^\[\]]+)\]|(?P<name>[^\s/@:\[\]]+))(?::(?P<port>\d{1,5}))?")
 #: Default SSH port.
 PORT = 22
 #: Maximum length of the text to parse.
@@ -20,8 +20,8 @@ MAX_CHARS = 4096
 #: The options of `ssh`, in getopt format.
 _OPTIONS = "1246AaB:b:Cc:D:E:e:F:fGgI:i:J:KkL:l:MNm:nO:o:P:p:Q:qR:S:sTtVvW:w:XxYy"
 #: Short equivalents of `-o` options. ProxyCommand maps to -F because both require an SSH configuration file.
-_NAMED = {"port": "-p", "user": "-l", "identityfile": "-i", "proxyjump": "-J", "proxycommand": "-F"}
-_ONCE = {"-l": "users", "-p": "ports"}
+_SHORT_OPTIONS = {"port": "-p", "user": "-l", "identityfile": "-i", "proxyjump": "-J", "proxycommand": "-F"}
+_SINGLE_VALUE_OPTIONS = {"-l": "users", "-p": "ports"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,12 +36,12 @@ class Login:
     jump: str = ""
 
 
-def read_login(text: str, port: int = PORT) -> Login:
+def parse_login(text: str, port: int = PORT) -> Login:
     """Parse [USER@]ADDRESS[:PORT] or an `ssh` command. `port` is the separately specified port. Raises ValueError."""
     if len(text) > MAX_CHARS:
         raise ValueError(f"SSH address {text[:40]!r} is too long ({len(text)} characters); expected USER@ADDRESS:PORT")
     try:
-        words = shlex.split(text.translate(text_files.KEYS))
+        words = shlex.split(text.translate(text_files.ASCII_REPLACEMENTS))
         # ssh accepts options both before and after the address.
         before, rest = getopt(words[1:] if words[:1] == ["ssh"] else words, _OPTIONS)
         after, command = getopt(rest[1:], _OPTIONS)
@@ -52,9 +52,16 @@ def read_login(text: str, port: int = PORT) -> Login:
         raise ValueError(f"invalid SSH address {text!r}: {problem}; expected USER@ADDRESS:PORT")
     user, _, host_and_port = rest[0].removeprefix("ssh://").rstrip("/").rpartition("@")
     options: dict[str, str] = {}
-    for option, value in (("-l", user), ("-p", str(port) if port != PORT else ""), *map(_short, [*before, *after])):
-        if value and options.setdefault(option, value) != value and option in _ONCE:
-            raise ValueError(f"{text!r} specifies two {_ONCE[option]}, {options[option]} and {value}; specify only one")
+    for option, value in (
+        ("-l", user),
+        ("-p", str(port) if port != PORT else ""),
+        *map(_to_short_option, [*before, *after]),
+    ):
+        if value and options.setdefault(option, value) != value and option in _SINGLE_VALUE_OPTIONS:
+            raise ValueError(
+                f"{text!r} specifies two {_SINGLE_VALUE_OPTIONS[option]}, {options[option]} and {value}; "
+                "specify only one"
+            )
     if "-F" in options:
         raise ValueError(
             f"{text!r} requires an SSH configuration file; add the host to ~/.ssh/config and use its alias here"
@@ -70,15 +77,15 @@ def read_login(text: str, port: int = PORT) -> Login:
     )
 
 
-def _short(option: tuple[str, str]) -> tuple[str, str]:
+def _to_short_option(option: tuple[str, str]) -> tuple[str, str]:
     """Normalize an (option, value) pair to its short form, for example `-o Port=22` to `-p 22`."""
     if option[0] != "-o":
         return option
     name, _, value = option[1].replace("=", " ", 1).strip().partition(" ")
-    return _NAMED.get(name.lower(), "-o"), value.strip()
+    return _SHORT_OPTIONS.get(name.lower(), "-o"), value.strip()
 
 
-def address_of(host: Host) -> tuple[str, int]:
+def host_address(host: Host) -> tuple[str, int]:
     """Return the address and port to connect to. Raises ValueError."""
     return split_address(host.address, host.port)
 
@@ -88,7 +95,7 @@ def split_address(text: str, port: int = PORT) -> tuple[str, int]:
     address = text.strip()
     if _is_ipv6(address):
         return address, port
-    match = _FORM.fullmatch(address)
+    match = _ADDRESS_PATTERN.fullmatch(address)
     if match is None or (match["v6"] and not _is_ipv6(match["v6"])):
         expected = "a host name or IP address with an optional :PORT; set the user name in `user`"
         raise ValueError(f"invalid address {text!r}: expected {expected}")

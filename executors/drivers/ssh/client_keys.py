@@ -30,7 +30,7 @@ async def agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]
         yield keys
 
 
-def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[ClientKey]:
+def load_key_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[ClientKey]:
     """Load the key from a file. If the SSH agent has the key, the file may be encrypted or contain only the public key.
 
     Raises ValueError and OSError.
@@ -48,7 +48,7 @@ def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[Cl
     if data.startswith(b"PuTTY-User-Key-File"):
         raise ValueError(f"{path} is a PuTTY key; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
-    return [text_files.decode(data).encode() if text_files.is_marked(data) else str(path)]
+    return [text_files.decode(data).encode() if text_files.has_byte_order_mark(data) else str(path)]
 
 
 def ordered_keys(
@@ -63,7 +63,7 @@ def ordered_keys(
     keys: list[ClientKey] = []
     for path in dict.fromkeys(files):
         with contextlib.suppress(OSError, ValueError):
-            candidates = keys_of_file(path, in_agent)
+            candidates = load_key_file(path, in_agent)
             asyncssh.load_keypairs(candidates, ignore_encrypted=True)
             keys += candidates
     return keys if identities_only else [*keys, *(key for key in in_agent if key not in keys)]

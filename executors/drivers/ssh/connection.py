@@ -22,7 +22,14 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from executors.drivers.ssh import remote
-from executors.drivers.ssh.login import CONNECT_S, HostUnreachable, SshTarget, connection_errors, log_in, sentence_of
+from executors.drivers.ssh.login import (
+    CONNECT_TIMEOUT_S,
+    HostUnreachable,
+    SshTarget,
+    connection_errors,
+    error_message,
+    log_in,
+)
 from executors.drivers.ssh.remote import frames
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
 from executors.machine import cgroups, host
@@ -39,11 +46,11 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 #: The connection is closed if a response takes longer than this.
-ANSWER_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 #: Maximum output that the login shell may print before the server program's handshake.
-MAX_GREETING_BYTES = 64 * 1024
-_ONE_LINE = "import sys;f=sys.stdin.buffer;exec(compile(f.read(int(f.readline())),'ringrift','exec'))"
-_BOOT = """
+MAX_LOGIN_OUTPUT_BYTES = 64 * 1024
+_LOADER_COMMAND = "import sys;f=sys.stdin.buffer;exec(compile(f.read(int(f.readline())),'ringrift','exec'))"
+_BOOTSTRAP_SCRIPT = """
 import json, os
 sent = json.loads(f.read(int(f.readline())))
 root = os.path.abspath(os.path.expanduser(sent["root"]))
@@ -60,9 +67,9 @@ from executors.drivers.ssh.remote import server
 server.main(root, f, sys.stdout.buffer)
 """
 #: Polling interval for a host that has running jobs.
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 #: A host is considered reachable if it responded within this time.
-REACHED_S = 15.0
+REACHABLE_WINDOW_S = 15.0
 
 
 class RemoteError(OSError):
@@ -79,9 +86,9 @@ class SshConnection:
     def __init__(self, connection: asyncssh.SSHClientConnection, process: asyncssh.SSHClientProcess[bytes]) -> None:
         self._connection = connection
         self._process = process
-        self._number = 0
-        self._waiting: dict[int, asyncio.Future[tuple[dict[str, Any], bytes]]] = {}
-        self._writing = asyncio.Lock()
+        self._last_request_id = 0
+        self._pending_responses: dict[int, asyncio.Future[tuple[dict[str, Any], bytes]]] = {}
+        self._write_lock = asyncio.Lock()
         self._stderr = b""
         #: The reason that the connection was closed. Empty while it is open.
         self.broken = ""
@@ -92,8 +99,8 @@ class SshConnection:
         """Log in and start the server program. Raises HostUnreachable."""
         connection = await log_in(target)
         try:
-            async with asyncio.timeout(CONNECT_S):
-                command = f"exec {shlex.quote(target.python)} -X utf8 -I -S -c {shlex.quote(_ONE_LINE)}"
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                command = f"exec {shlex.quote(target.python)} -X utf8 -I -S -c {shlex.quote(_LOADER_COMMAND)}"
                 process = await connection.create_process(command, encoding=None)
                 with contextlib.suppress(BrokenPipeError):  # Python already exited; stderr has the reason.
                     process.stdin.write(_bootstrap(target.root))
@@ -101,20 +108,20 @@ class SshConnection:
         except BaseException as error:
             connection.abort()
             if isinstance(error, connection_errors()):
-                raise HostUnreachable(f"{target.user}@{target.address}: {sentence_of(error)}") from error
+                raise HostUnreachable(f"{target.user}@{target.address}: {error_message(error)}") from error
             raise
         return cls(connection, process)
 
-    async def call(self, op: str, body: bytes = b"", *, within_s: float = ANSWER_S, **fields: Any) -> Any:
+    async def call(self, op: str, body: bytes = b"", *, within_s: float = RESPONSE_TIMEOUT_S, **fields: Any) -> Any:
         """Send a request and return the response, with its data in `body`. Raises HostUnreachable and RemoteError."""
         if self.broken:
             raise HostUnreachable(self.broken)
-        self._number += 1
-        request_id = self._number
-        response = self._waiting[request_id] = asyncio.get_running_loop().create_future()
+        self._last_request_id += 1
+        request_id = self._last_request_id
+        response = self._pending_responses[request_id] = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout(within_s):
-                async with self._writing:
+                async with self._write_lock:
                     self._process.stdin.write(frames.frame({"id": request_id, "op": op, **fields}, body))
                     await self._process.stdin.drain()
                 header, data = await response
@@ -122,10 +129,10 @@ class SshConnection:
             self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
             raise HostUnreachable(self.broken) from None
         except connection_errors() as error:
-            self.abort(sentence_of(error))
+            self.abort(error_message(error))
             raise HostUnreachable(self.broken) from error
         finally:
-            self._waiting.pop(request_id, None)
+            self._pending_responses.pop(request_id, None)
         if "error" in header:
             raise RemoteError(str(header["error"]), str(header.get("text", ""))[:4096])
         header["body"] = data
@@ -136,7 +143,7 @@ class SshConnection:
         if not self.broken:
             self.broken = reason or "the connection is closed"
         self._connection.abort()
-        for response in self._waiting.values():
+        for response in self._pending_responses.values():
             if not response.done():
                 response.set_exception(HostUnreachable(self.broken))
                 # Mark the exception as retrieved. A caller that is still sending its request never awaits this future,
@@ -161,12 +168,12 @@ class SshConnection:
                     return
                 header = json.loads(await stream.readexactly(header_bytes))
                 body = await stream.readexactly(body_bytes)
-                response = self._waiting.get(header.pop("id"))
+                response = self._pending_responses.get(header.pop("id"))
                 if response is not None and not response.done():
                     response.set_result((header, body))
         except connection_errors() as error:
             last_stderr_line = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            self.abort(f"the connection was lost: {last_stderr_line or sentence_of(error)}"[:500])
+            self.abort(f"the connection was lost: {last_stderr_line or error_message(error)}"[:500])
 
     async def _read_stderr(self) -> None:
         """Buffer the last part of stderr for use in error messages."""
@@ -176,14 +183,14 @@ class SshConnection:
 
 
 def _bootstrap(root: str) -> bytes:
-    files = programs()
+    files = remote_module_sources()
     digest = hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()[:32]
     payload = json.dumps({"root": root, "digest": digest, "files": files}).encode()
-    boot = _BOOT.encode()
+    boot = _BOOTSTRAP_SCRIPT.encode()
     return b"%d\n%b%d\n%b" % (len(boot), boot, len(payload), payload)
 
 
-def programs() -> Mapping[str, str]:
+def remote_module_sources() -> Mapping[str, str]:
     """Return the source code of the modules to upload to a host, keyed by path."""
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
@@ -205,7 +212,7 @@ async def _await_hello(process: asyncssh.SSHClientProcess[bytes]) -> None:
             raise HostUnreachable(
                 f"Python on the host failed to start the server program: {stderr.rpartition(chr(10))[2] or 'no output'}"
             )
-        if len(received) > MAX_GREETING_BYTES:
+        if len(received) > MAX_LOGIN_OUTPUT_BYTES:
             raise HostUnreachable("the host's login shell printed too much output before the server program started")
 
 
@@ -224,9 +231,9 @@ class SshLimits:
     #: Returns how many more jobs may start across all hosts.
     room: Callable[[], int]
     #: Maximum total size of the inputs that a host caches for later jobs.
-    files_kept_bytes: int = 20 * host.GIB
+    max_input_cache_bytes: int = 20 * host.GIB
     checkpoints_kept_s: float = 7 * 86_400.0
-    look_s: float = LOOK_S
+    poll_interval_s: float = POLL_INTERVAL_S
 
 
 async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshConnection, dict[str, Any]]:
@@ -278,7 +285,7 @@ class ReconnectingConnection:
         self._link: SshConnection | None = link
         self._ready = asyncio.Event()
         self._ready.set()
-        self._over = False
+        self._stopped = False
         #: Wakes the task that maintains the connection.
         self.wake = asyncio.Event()
         self.update(hello)
@@ -322,7 +329,7 @@ class ReconnectingConnection:
 
     def end(self) -> None:
         """Stop reconnecting, so that current and future calls fail instead of waiting for a connection."""
-        self._over = True
+        self._stopped = True
         self._ready.set()
 
     async def close(self) -> None:
@@ -335,17 +342,17 @@ class ReconnectingConnection:
         if response["boot_id"] != self.boot_id:
             raise HostRebooted(f"{self.name} was rebooted")
         now = self._limits.clock.boot_s()
-        self._answered_s = now
+        self._last_response_s = now
         #: A lower bound on the host's clock minus the local clock.
-        self._ahead_s = float(response["boot_s"]) - now
+        self._clock_offset_s = float(response["boot_s"]) - now
         self.disk = host.Disk(*response["disk"])
 
     def reached(self) -> bool:
-        return self._link is not None and self._limits.clock.boot_s() - self._answered_s < REACHED_S
+        return self._link is not None and self._limits.clock.boot_s() - self._last_response_s < REACHABLE_WINDOW_S
 
     def host_time(self, at_s: float) -> float:
         """Convert a local boot time to the host's clock. The result may be slightly early, but is never late."""
-        return at_s + self._ahead_s
+        return at_s + self._clock_offset_s
 
     async def call(self, op: str, body: bytes = b"", **fields: Any) -> Any:
         """Send a request, and resend it over the next connection if the current connection is lost.
@@ -363,7 +370,7 @@ class ReconnectingConnection:
         """Wait for a connection and return it. Raises HostUnreachable after `end` has been called."""
         while True:
             await self._ready.wait()
-            if self._over:
+            if self._stopped:
                 raise HostUnreachable(f"the connection to {self.name} is closed")
             if self._link is not None:
                 return self._link
@@ -371,6 +378,6 @@ class ReconnectingConnection:
 
     def cut(self, link: SshConnection) -> None:
         """Report that a request over `link` failed, so that the polling task reconnects."""
-        if self._link is link and not self._over:
+        if self._link is link and not self._stopped:
             self._ready.clear()
             self.wake.set()

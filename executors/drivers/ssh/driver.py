@@ -20,15 +20,15 @@ from typing import Any
 import msgspec
 
 from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SshConnection, SshLimits
-from executors.drivers.ssh.files import FileTransfer, checked_output, named_outputs, output_pattern
+from executors.drivers.ssh.files import FileTransfer, output_pattern, result_output_globs, validate_output_path
 from executors.drivers.ssh.login import HostUnreachable, SshTarget
-from executors.drivers.ssh.remote.files import PACKED, Superseded
+from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, Superseded
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, file_name
 from executors.machine import host
-from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, unseen_gpu
+from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, placeholder_gpu
 from executors.process import shim
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
@@ -43,16 +43,16 @@ log = logging.getLogger(__name__)
 
 #: Polling interval for a host that has no running jobs.
 IDLE_POLL_S = 5.0
-GPUS_S = 30.0
+GPU_POLL_INTERVAL_S = 30.0
 #: Timeout for requests that may take minutes.
-PACK_S = 600.0
-TIDY_S = 3600.0
+SLOW_REQUEST_TIMEOUT_S = 600.0
+CLEANUP_INTERVAL_S = 3600.0
 #: Memory values that nvidia-smi prints for a GPU that shares system memory.
-SHARED = ("[N/A]", "[Not Supported]")
+SHARED_MEMORY_VALUES = ("[N/A]", "[Not Supported]")
 #: Value that nvidia-smi prints if the user lacks permission to read it.
-UNTOLD = "[Insufficient Permissions]"
+NO_PERMISSION_VALUE = "[Insufficient Permissions]"
 #: Output of nvidia-smi on a machine that has the driver but no GPU.
-NONE_FOUND = "No devices were found"
+NO_DEVICES_OUTPUT = "No devices were found"
 
 
 @dataclass(slots=True)
@@ -68,7 +68,7 @@ class RunningJob:
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
+def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
     """Parse the output of nvidia-smi, which has one GPU per line. Other lines are ignored.
 
     `machine_bytes` is the host's system memory, which some GPUs share. GPUs in `known` that are missing from the output
@@ -80,13 +80,17 @@ def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
         if len(rest) != 6 or not uuid or not is_name(uuid):
             continue
         name, total, used, busy, temperature, driver = rest
-        dedicated_bytes = _number(total) << 20
-        fault = "" if dedicated_bytes or total in (*SHARED, UNTOLD) else f"lost: {total.strip('[]') or 'no memory'}"
-        total_bytes = dedicated_bytes or (machine_bytes if total in SHARED else UNKNOWN_MEMORY_BYTES)
+        dedicated_bytes = _int_or_zero(total) << 20
+        fault = (
+            ""
+            if dedicated_bytes or total in (*SHARED_MEMORY_VALUES, NO_PERMISSION_VALUE)
+            else f"lost: {total.strip('[]') or 'no memory'}"
+        )
+        total_bytes = dedicated_bytes or (machine_bytes if total in SHARED_MEMORY_VALUES else UNKNOWN_MEMORY_BYTES)
         gpus.append(Gpu(uuid=uuid, name=name[:256], memory_bytes=total_bytes, fault=fault[:256]))
         if not fault:
             utilization = int(busy) if busy.isdecimal() else None  # [N/A] must not count as idle
-            readings[uuid] = GpuReading(_number(used) << 20, total_bytes, utilization, _number(temperature))
+            readings[uuid] = GpuReading(_int_or_zero(used) << 20, total_bytes, utilization, _int_or_zero(temperature))
     listed_uuids = {gpu.uuid for gpu in gpus}
     first_line = next(iter(text.strip().splitlines()), "")
     reason = first_line if first_line and not listed_uuids else "nvidia-smi no longer lists this GPU"
@@ -95,8 +99,8 @@ def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
         for gpu in known
         if gpu.uuid not in listed_uuids
     ]
-    if not gpus and first_line not in ("", NONE_FOUND):
-        gpus += unseen_gpu(f"driver: {first_line}")
+    if not gpus and first_line not in ("", NO_DEVICES_OUTPUT):
+        gpus += placeholder_gpu(f"driver: {first_line}")
     return Scan(
         tuple(gpus),
         readings,
@@ -105,7 +109,7 @@ def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
     )
 
 
-def _number(text: str) -> int:
+def _int_or_zero(text: str) -> int:
     return int(text) if text.isdecimal() else 0
 
 
@@ -123,8 +127,8 @@ class SshDriver:
         self._loop = asyncio.get_running_loop()
         self._gpus = str(connection.hello["gpus"])
         #: GPUs that nvidia-smi has listed so far.
-        self._shown: dict[str, Gpu] = {}
-        self._gpus_s = self._tidied_s = limits.clock.boot_s()
+        self._known_gpus: dict[str, Gpu] = {}
+        self._last_gpu_query_s = self._last_cleanup_s = limits.clock.boot_s()
         self._files = FileTransfer(connection.call, limits.disk, limits.transfers, limits.limiter, connection.name)
         #: Running jobs, keyed by directory name.
         self._jobs: dict[str, RunningJob] = {}
@@ -148,11 +152,11 @@ class SshDriver:
                     link = await self._connection.up()
                     has_more = await self._poll(link)
                     self._limits.backoff.answered(self.name)
-                    await self._periodic(link)
+                    await self._run_periodic_tasks(link)
                 except HostUnreachable as error:
                     await self._connection.lost(error)
                     continue
-                pause_s = 0.0 if has_more else self._limits.look_s if self._jobs else IDLE_POLL_S
+                pause_s = 0.0 if has_more else self._limits.poll_interval_s if self._jobs else IDLE_POLL_S
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause_s):
                         await self._connection.wake.wait()
@@ -198,16 +202,18 @@ class SshDriver:
                 running_job.ended.set()
         return has_more
 
-    async def _periodic(self, link: SshConnection) -> None:
+    async def _run_periodic_tasks(self, link: SshConnection) -> None:
         now = self._limits.clock.boot_s()
-        if now - self._gpus_s >= GPUS_S and self._gpus:
-            self._gpus_s = now
+        if now - self._last_gpu_query_s >= GPU_POLL_INTERVAL_S and self._gpus:
+            self._last_gpu_query_s = now
             self._gpus = str((await link.call("gpus"))["gpus"])
-        if now - self._tidied_s >= TIDY_S:
-            self._tidied_s = now
-            files, checkpoints_s = self._limits.files_kept_bytes, self._limits.checkpoints_kept_s
+        if now - self._last_cleanup_s >= CLEANUP_INTERVAL_S:
+            self._last_cleanup_s = now
+            files, checkpoints_s = self._limits.max_input_cache_bytes, self._limits.checkpoints_kept_s
             # Run the cleanup in the background so that it does not delay polling.
-            self._background(link.call("tidy", within_s=PACK_S, files_bytes=files, checkpoints_s=checkpoints_s))
+            self._run_in_background(
+                link.call("tidy", within_s=SLOW_REQUEST_TIMEOUT_S, files_bytes=files, checkpoints_s=checkpoints_s)
+            )
 
     # --- the machine -----------------------------------------------------------
 
@@ -236,8 +242,8 @@ class SshDriver:
 
     def scan(self) -> Scan:
         """Return the host's GPUs as of the last query. The agent uses this instead of scanning local GPUs."""
-        scan = scan_of(self._gpus, int(self._hello["ram_bytes"]), self._shown.values())
-        self._shown |= {gpu.uuid: gpu for gpu in scan.gpus if not gpu.fault}
+        scan = parse_nvidia_smi(self._gpus, int(self._hello["ram_bytes"]), self._known_gpus.values())
+        self._known_gpus |= {gpu.uuid: gpu for gpu in scan.gpus if not gpu.fault}
         return scan
 
     def close(self) -> None:
@@ -246,7 +252,7 @@ class SshDriver:
     async def claim(self, incarnation: int, held: Collection[Path]) -> None:
         self._connection.incarnation = incarnation
         await self._connection.call(
-            "claim", within_s=PACK_S, incarnation=incarnation, held=[folder.name for folder in held]
+            "claim", within_s=SLOW_REQUEST_TIMEOUT_S, incarnation=incarnation, held=[folder.name for folder in held]
         )
 
     def program_context(self, folder: JobDir) -> ProgramContext:
@@ -265,14 +271,14 @@ class SshDriver:
         try:
             response = await self._connection.call(
                 "populate",
-                within_s=PACK_S,
+                within_s=SLOW_REQUEST_TIMEOUT_S,
                 name=folder.path.name,
                 private=list(environment.private_dirs(program.folder).values()) if template.private else [],
                 tree=template.tree,
                 leave_out=list(template.leave_out),
                 checkpoint=file_name(folder.work),
                 packed=checkpoint.name if checkpoint else "",
-                texts=await on_thread(self._limits.disk, _texts, folder.path),
+                texts=await on_thread(self._limits.disk, _read_spec_files, folder.path),
                 links={name: path.name for name, path in templates.input_files(template, files).items()},
             )
         except RemoteError as error:
@@ -339,7 +345,7 @@ class SshDriver:
             self._connection.wake.set()
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
-        self._background(self._end(folder, process, obey=False))
+        self._run_in_background(self._end(folder, process, obey=False))
 
     def renew(self, folder: Path, ends_at_s: float) -> None:
         if job := self._jobs.get(folder.name):
@@ -353,10 +359,10 @@ class SshDriver:
 
     async def end_leftovers(self, folder: Path) -> bool:
         response = await self._connection.call("end_leftovers", name=folder.name)
-        await self._final_output(folder)
+        await self._fetch_final_output(folder)
         return bool(response["ended"])
 
-    def _background(self, call: Coroutine[Any, Any, object]) -> None:
+    def _run_in_background(self, call: Coroutine[Any, Any, object]) -> None:
         """Run a request in the background as soon as the host is reachable."""
         task = asyncio.create_task(call)
         self._tasks.add(task)
@@ -371,7 +377,7 @@ class SshDriver:
 
     async def collect(self, folder: Path, template: Template) -> None:
         name = folder.name
-        exit_record = await self._final_output(folder)
+        exit_record = await self._fetch_final_output(folder)
         if exit_record is None or exit_record.get("error"):
             await self._connection.call("end_leftovers", name=name)
         if exit_record is None:
@@ -380,14 +386,16 @@ class SshDriver:
         if result is not None:
             await on_thread(self._limits.disk, (folder / "result.json").write_bytes, result)
         globs = (
-            named_outputs(result) if result is not None else [output_pattern(rule.glob) for rule in template.outputs]
+            result_output_globs(result)
+            if result is not None
+            else [output_pattern(rule.glob) for rule in template.outputs]
         )
         if globs:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
             for path, size in sorted(manifest["files"].items()):
-                await self._files.fetch(folder, checked_output(path), int(size))
+                await self._files.fetch(folder, validate_output_path(path), int(size))
 
-    async def _final_output(self, folder: Path) -> dict[str, Any] | None:
+    async def _fetch_final_output(self, folder: Path) -> dict[str, Any] | None:
         """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
         has_more = True
         while has_more:
@@ -405,7 +413,7 @@ class SshDriver:
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         name = folder.path.name
         response = await self._connection.call(
-            "snapshot", within_s=PACK_S, name=name, work=folder.work, previous=previous
+            "snapshot", within_s=SLOW_REQUEST_TIMEOUT_S, name=name, work=folder.work, previous=previous
         )
         snapshot = CheckpointSnapshot(
             str(response["fingerprint"]), int(response["size_bytes"]), str(response["problem"])
@@ -415,11 +423,11 @@ class SshDriver:
         return snapshot
 
     async def checkpoint(self, folder: JobDir) -> Path | None:
-        packed = await self._connection.call("pack", name=folder.path.name, within_s=PACK_S)
+        packed = await self._connection.call("pack", name=folder.path.name, within_s=SLOW_REQUEST_TIMEOUT_S)
         if not packed["size"]:
             return None
-        await self._files.fetch(folder.path, PACKED, int(packed["size"]))
-        return folder.path / PACKED
+        await self._files.fetch(folder.path, CHECKPOINT_ARCHIVE, int(packed["size"]))
+        return folder.path / CHECKPOINT_ARCHIVE
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
         try:
@@ -428,10 +436,12 @@ class SshDriver:
             raise NoResult(str(error)) from error
 
     async def _ask(self, folder: Path, template: Template) -> bytes:
-        limit_s = collect.RESULT_S
+        limit_s = collect.RESULT_COMMAND_TIMEOUT_S
         try:
             request: dict[str, Any] = {"name": folder.name, "argv": list(template.result), "limit_s": limit_s}
-            return bytes((await self._connection.call("ask", within_s=limit_s + PACK_S, **request))["body"])
+            return bytes(
+                (await self._connection.call("ask", within_s=limit_s + SLOW_REQUEST_TIMEOUT_S, **request))["body"]
+            )
         finally:
             stderr = await self._files.read(folder.name, "result-command.log", MAX_BODY_BYTES)
             await on_thread(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
@@ -440,11 +450,13 @@ class SshDriver:
         await on_thread(self._limits.disk, folder.clear, checkpoint=checkpoint)
         self._jobs.pop(folder.path.name, None)
         checkpoint_name = file_name(checkpoint) if checkpoint else ""
-        self._background(
-            self._connection.call("drop", within_s=PACK_S, name=folder.path.name, checkpoint=checkpoint_name)
+        self._run_in_background(
+            self._connection.call(
+                "drop", within_s=SLOW_REQUEST_TIMEOUT_S, name=folder.path.name, checkpoint=checkpoint_name
+            )
         )
 
 
-def _texts(folder: Path) -> dict[str, str]:
+def _read_spec_files(folder: Path) -> dict[str, str]:
     """Return the contents of the files that describe the work item to the job, keyed by file name."""
     return {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir() if path.is_file()}

@@ -22,7 +22,7 @@ from executors.drivers.ssh.connection import RemoteError
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.results import collect, outcome
 from executors.results.outcome import decode_result
-from executors.storage.download import Download, Rest
+from executors.storage.download import Download, OffsetStream
 from executors.storage.limits import RateLimiter
 from executors.threads import on_thread
 from statemachine.errors import UNDECODABLE
@@ -32,20 +32,20 @@ T = TypeVar("T")
 
 CHUNK_BYTES = 256 * 1024
 #: Maximum number of chunks of one file that are in flight.
-WINDOW = 8
+MAX_CHUNKS_IN_FLIGHT = 8
 #: Minimum hashing speed that is expected of a host, in bytes per second.
-SLOWEST_HASH = 20_000_000
+MIN_HASH_BYTES_PER_S = 20_000_000
 #: Time that a request may spend queued on the host behind other slow requests.
-QUEUE_S = 600.0
+MAX_QUEUE_WAIT_S = 600.0
 #: Maximum number of transfer attempts if the digest does not match.
-TRIES = 3
+MAX_TRANSFER_ATTEMPTS = 3
 #: Files that are mirrored locally while the job runs.
-MIRRORED = ("stdout.log", "stderr.log", "shim.log", "progress.jsonl")
+MIRRORED_FILES = ("stdout.log", "stderr.log", "shim.log", "progress.jsonl")
 #: Job subdirectories from which outputs may be fetched.
-PARTS = ("out", "tree", "home")
+OUTPUT_DIRS = ("out", "tree", "home")
 
 
-class Calls(Protocol):
+class RemoteCall(Protocol):
     """Sends a request to the host, retrying after a lost connection. Raises RemoteError and HostUnreachable."""
 
     async def __call__(self, op: str, body: bytes = b"", **fields: Any) -> Any: ...
@@ -55,27 +55,29 @@ class FileTransfer:
     """Transfers files to and from one host. `transfers` and `limiter` are shared by all hosts."""
 
     def __init__(
-        self, calls: Calls, disk: Executor, transfers: asyncio.Semaphore, limiter: RateLimiter, host: str
+        self, calls: RemoteCall, disk: Executor, transfers: asyncio.Semaphore, limiter: RateLimiter, host: str
     ) -> None:
         self._call = calls
         self._disk = disk
         self._transfers = transfers
         self._limiter = limiter
         self._host = host
-        self._sending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._upload_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def send(self, path: Path) -> None:
         """Upload an artifact to the host, unless the host already has it. Raises OSError."""
         digest = path.name
-        async with self._sending.setdefault(digest, asyncio.Lock()), self._transfers:
-            for retries_left in reversed(range(TRIES)):
+        async with self._upload_locks.setdefault(digest, asyncio.Lock()), self._transfers:
+            for retries_left in reversed(range(MAX_TRANSFER_ATTEMPTS)):
                 remote_status = await self._call("have", digest=digest)
                 if remote_status["whole"]:
                     return
                 size = (await on_thread(self._disk, path.stat)).st_size
-                resume_offset = contiguous_bytes(remote_status["partial"]) if retries_left == TRIES - 1 else 0
+                resume_offset = (
+                    contiguous_bytes(remote_status["partial"]) if retries_left == MAX_TRANSFER_ATTEMPTS - 1 else 0
+                )
                 async with aclosing(
-                    _ahead(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
+                    _pipelined(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
                 ) as uploads:
                     async for _ in uploads:
                         pass
@@ -105,20 +107,22 @@ class FileTransfer:
             request = self._call("hash", name=folder.name, path=path, within_s=_hash_timeout_s(size))
             hash_task = asyncio.ensure_future(request)
             try:
-                for _ in range(TRIES):
-                    local_digest = await download.complete(partial(self._rest, folder.name, path, size))
+                for _ in range(MAX_TRANSFER_ATTEMPTS):
+                    local_digest = await download.complete(partial(self._open_remainder, folder.name, path, size))
                     if local_digest == (await asyncio.shield(hash_task))["sha256"]:
                         await on_thread(self._disk, temp_path.replace, target)
                         return
                     await download.discard()
             finally:
                 hash_task.cancel()
-        raise OSError(f"output {path!r} from {self._host} failed its checksum in all {TRIES} download attempts")
+        raise OSError(
+            f"output {path!r} from {self._host} failed its checksum in all {MAX_TRANSFER_ATTEMPTS} download attempts"
+        )
 
     @asynccontextmanager
-    async def _rest(self, name: str, path: str, size: int, have: int) -> AsyncIterator[Rest]:
+    async def _open_remainder(self, name: str, path: str, size: int, have: int) -> AsyncIterator[OffsetStream]:
         """Yield a download source for the rest of an output, starting at byte `have`."""
-        async with aclosing(_ahead(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))) as chunks:
+        async with aclosing(_pipelined(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))) as chunks:
             yield have, chunks
 
     async def _get(self, name: str, path: str, offset: int) -> bytes:
@@ -150,7 +154,7 @@ class FileTransfer:
         offset, has_more = 0, False
         for file, (start, count, size) in files.items():
             data, offset = body[offset : offset + count], offset + count
-            if file in MIRRORED and count:
+            if file in MIRRORED_FILES and count:
                 try:
                     await on_thread(self._disk, _append, folder / file, start, data)
                 except OSError as error:
@@ -166,16 +170,16 @@ class FileTransfer:
         return has_more
 
 
-def named_outputs(result: bytes) -> list[str]:
+def result_output_globs(result: bytes) -> list[str]:
     """Return glob patterns for the outputs listed in a result.json, or an empty list if it cannot be decoded."""
     try:
         outputs = decode_result(result).outputs
     except UNDECODABLE:
         return []
-    return [f"out/{_literal(output.path)}" for output in outputs if outcome.is_below_out(output.path)]
+    return [f"out/{_escape_glob(output.path)}" for output in outputs if outcome.is_inside_out_dir(output.path)]
 
 
-def _literal(path: str) -> str:
+def _escape_glob(path: str) -> str:
     return "".join(f"[{c}]" if c in "*?[" else c for c in path)
 
 
@@ -183,27 +187,29 @@ def output_pattern(pattern: str) -> str:
     return pattern if pattern.split("/")[0] in collect.OTHER_DIRS else f"out/{pattern}"
 
 
-def checked_output(path: str) -> str:
+def validate_output_path(path: str) -> str:
     """Return an output path reported by a host. Raises OSError if it is outside the output directories."""
     parts = PurePosixPath(path).parts
-    if len(parts) < 2 or parts[0] not in PARTS or ".." in parts or path.startswith("/") or "\0" in path:
+    if len(parts) < 2 or parts[0] not in OUTPUT_DIRS or ".." in parts or path.startswith("/") or "\0" in path:
         raise OSError(f"the host reported the output path {path!r}, which is outside out/")
     return path
 
 
 def contiguous_bytes(size: int) -> int:
     """Return the offset up to which a partial file is known to have no gaps. Chunks can arrive out of order."""
-    return max(size // CHUNK_BYTES - WINDOW, 0) * CHUNK_BYTES
+    return max(size // CHUNK_BYTES - MAX_CHUNKS_IN_FLIGHT, 0) * CHUNK_BYTES
 
 
 def _hash_timeout_s(size: int) -> float:
-    return QUEUE_S + size / SLOWEST_HASH
+    return MAX_QUEUE_WAIT_S + size / MIN_HASH_BYTES_PER_S
 
 
-async def _ahead(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
-    """Yield the results of `calls` in order, running up to `WINDOW` concurrently. A failure cancels the rest."""
+async def _pipelined(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
+    """Yield the results of `calls` in order, running up to `MAX_CHUNKS_IN_FLIGHT` concurrently. A failure cancels the
+    rest.
+    """
     todo = iter(calls)
-    tasks = deque(asyncio.create_task(call) for call in islice(todo, WINDOW))
+    tasks = deque(asyncio.create_task(call) for call in islice(todo, MAX_CHUNKS_IN_FLIGHT))
     try:
         while tasks:
             yield await tasks[0]
@@ -223,7 +229,7 @@ def _size(path: Path) -> int:
 
 
 def mirrored_sizes(folder: Path) -> dict[str, int]:
-    return {name: _size(folder / name) for name in MIRRORED}
+    return {name: _size(folder / name) for name in MIRRORED_FILES}
 
 
 def _append(path: Path, start: int, data: bytes) -> None:

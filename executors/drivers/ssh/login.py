@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from executors.drivers.ssh import client_keys, known_hosts
-from executors.drivers.ssh.address import PORT, read_login
+from executors.drivers.ssh.address import PORT, parse_login
 from executors.drivers.ssh.proxy_command import ProxyCommand
 from executors.drivers.ssh.user_config import HostConfig, resolve
 
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
     Tunnel = asyncssh.SSHClientConnection | ProxyCommand
 
-CONNECT_S = 20.0
+CONNECT_TIMEOUT_S = 20.0
 #: A longer chain of jump hosts is treated as a cycle.
 MAX_JUMPS = 10
 DEFAULT_KEY = "~/.ssh/id_ed25519"
 #: Extracts the address and port from an asyncio connection error.
-_PLACE = re.compile(r"\('([^']+)', (\d+)")
+_ENDPOINT_PATTERN = re.compile(r"\('([^']+)', (\d+)")
 _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s+AAAA\S+")
 
 
@@ -96,15 +96,15 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     if target.key_file is not None:
         _check_mode(target.key_file, destination)
     try:
-        host_config = await asyncio.to_thread(_configured, target)
+        host_config = await asyncio.to_thread(_resolve_config, target)
         destination = f"{host_config.options.username}@{target.address}"
         known_keys, pinned_keys = (
             known_hosts.read(target.known_hosts, *host_config.known_hosts_files),
-            _pinned(target.host_key),
+            _parse_pinned_key(target.host_key),
         )
 
         def keys_of(host: str, address: str, port: int | None) -> Any:
-            trusted, authorities, revoked = known_keys.keys_of(host, address, port)
+            trusted, authorities, revoked = known_keys.keys_for_host(host, address, port)
             return (pinned_keys, [], revoked) if pinned_keys else (trusted, authorities, revoked)
 
         def unlock(name: str) -> str:
@@ -112,9 +112,9 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             encrypted_keys.append(name or str(target.key_file))
             raise asyncssh.KeyImportError("Passphrase is not known")
 
-        tunnel = tunnel or await _jump(target, host_config, depth)
+        tunnel = tunnel or await _open_tunnel(target, host_config, depth)
         agent_path = host_config.agent_path if target.key_file is None or _is_operator(target) else ""
-        async with asyncio.timeout(CONNECT_S), client_keys.agent_keys(agent_path) as in_agent:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.agent_keys(agent_path) as in_agent:
             connection = await asyncssh.connect(
                 host_config.address,
                 options=host_config.options,
@@ -141,10 +141,10 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             tunnel.abort()
         if not isinstance(error, connection_errors()) or isinstance(error, HostUnreachable):
             raise
-        raise _unreachable(target, destination, error, encrypted_keys) from error
+        raise _login_error(target, destination, error, encrypted_keys) from error
 
 
-def _unreachable(target: SshTarget, destination: str, error: Exception, encrypted_keys: list[str]) -> HostUnreachable:
+def _login_error(target: SshTarget, destination: str, error: Exception, encrypted_keys: list[str]) -> HostUnreachable:
     import asyncssh
 
     if encrypted_keys:
@@ -155,7 +155,7 @@ def _unreachable(target: SshTarget, destination: str, error: Exception, encrypte
             f"run `{command} {encrypted_keys[0]}` to unlock it"
         )
     if not isinstance(error, asyncssh.HostKeyNotVerifiable):
-        return HostUnreachable(f"{destination}: {_why_no_login(error)}")
+        return HostUnreachable(f"{destination}: {_describe_login_error(error)}")
     if "revoked" in str(error):
         return RevokedKey(
             f"{destination}: the host key is marked as revoked in {target.known_hosts}; "
@@ -165,41 +165,44 @@ def _unreachable(target: SshTarget, destination: str, error: Exception, encrypte
     return UntrustedHost(f"{destination}: the host key is not {problem}; verify that this is the right machine")
 
 
-def _why_no_login(error: Exception) -> str:
+def _describe_login_error(error: Exception) -> str:
     """Describe a login failure and suggest what to check."""
     import asyncssh
 
     match error:
         case TimeoutError():
-            return f"no response within {CONNECT_S:g} s; check that the machine is running and the address is correct"
+            return (
+                f"no response within {CONNECT_TIMEOUT_S:g} s; "
+                "check that the machine is running and the address is correct"
+            )
         case socket.gaierror():
             return f"cannot resolve the host name ({error.strerror})"
-        case OSError(errno=int(number)) if endpoint := _PLACE.search(str(error)):
+        case OSError(errno=int(number)) if endpoint := _ENDPOINT_PATTERN.search(str(error)):
             return (
                 f"{endpoint[1]} port {endpoint[2]}: {os.strerror(number)}; check that an SSH server is listening there"
             )
         case asyncssh.PermissionDenied():
             return f"{error}; check the user name and that the key is authorized on the host"
-    return sentence_of(error)
+    return error_message(error)
 
 
 def _is_operator(target: SshTarget) -> bool:
     return target.config is not None and not target.unattended
 
 
-def _configured(target: SshTarget) -> HostConfig:
+def _resolve_config(target: SshTarget) -> HostConfig:
     """Resolve a target through the user's SSH configuration. Raises ValueError if the configuration is invalid."""
     return resolve(target.address, target.port, target.user, target.config)
 
 
-async def _jump(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
+async def _open_tunnel(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
     """Return the proxy command of a target, or a connection to its last jump host. Raises HostUnreachable."""
     if host_config.proxy_command and not (target.jump or host_config.jump):
         return ProxyCommand(host_config.proxy_command)
     connection = None
     for hop in (target.jump or host_config.jump).split(","):
         # Skip the target itself, because the configuration may set one jump host for all hosts.
-        if hop and (login := read_login(hop)).address != target.address:
+        if hop and (login := parse_login(hop)).address != target.address:
             if depth >= MAX_JUMPS:
                 raise HostUnreachable(f"{hop}: the ProxyJump settings in {target.config} form a cycle")
             jump_target = replace(target, address=login.address, port=login.port, user=login.user, jump="", host_key="")
@@ -217,13 +220,13 @@ def _keys(
 ) -> list[client_keys.ClientKey]:
     """Return the keys to offer: the target's key file if set, otherwise the configured keys and agent keys."""
     if target.key_file is not None:
-        return client_keys.keys_of_file(target.key_file, in_agent)
+        return client_keys.load_key_file(target.key_file, in_agent)
     # A gateway offers its default key even if the configuration lists other keys.
     files = [*configured.identity_files, *([Path(DEFAULT_KEY).expanduser()] if target.unattended else [])]
     return client_keys.ordered_keys(files, in_agent, identities_only=configured.identities_only)
 
 
-def _pinned(host_key: str) -> list[asyncssh.SSHKey]:
+def _parse_pinned_key(host_key: str) -> list[asyncssh.SSHKey]:
     """Parse a pinned public key, ignoring the leading host name in ssh-keyscan output or a known_hosts line."""
     import asyncssh
 
@@ -243,28 +246,28 @@ def _check_mode(path: Path, destination: str) -> None:
 
 def is_known(target: SshTarget) -> bool:
     """Return whether a pinned key, trusted key or certificate authority is available to verify the host."""
-    host_config = _configured(target)
+    host_config = _resolve_config(target)
     options = host_config.options
     port = options.port if options.port != PORT else None
     known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
-    trusted, authorities, _ = known_keys.keys_of(options.host_key_alias or options.host, port=port)
+    trusted, authorities, _ = known_keys.keys_for_host(options.host_key_alias or options.host, port=port)
     return bool(target.host_key or trusted or authorities)
 
 
-def host_of(target: SshTarget) -> str:
+def resolve_host_name(target: SshTarget) -> str:
     """Return the target's host name after resolving aliases. Raises ValueError if the SSH configuration is invalid."""
-    return str(_configured(target).options.host)
+    return str(_resolve_config(target).options.host)
 
 
-async def shown_host_key(target: SshTarget) -> str:
+async def fetch_host_key(target: SshTarget) -> str:
     """Return the public key that the host presents. Raises HostUnreachable."""
     import asyncssh
 
     tunnel = None
     try:
-        configured = await asyncio.to_thread(_configured, target)
-        tunnel = await _jump(target, configured)
-        async with asyncio.timeout(CONNECT_S):
+        configured = await asyncio.to_thread(_resolve_config, target)
+        tunnel = await _open_tunnel(target, configured)
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             key = await asyncssh.get_server_host_key(
                 configured.address,
                 options=configured.options,
@@ -274,13 +277,13 @@ async def shown_host_key(target: SshTarget) -> str:
     except HostUnreachable:
         raise
     except connection_errors() as error:
-        raise HostUnreachable(f"{target.address}: {_why_no_login(error)}") from error
+        raise HostUnreachable(f"{target.address}: {_describe_login_error(error)}") from error
     finally:
         if tunnel is not None:
             tunnel.abort()
     return key.export_public_key().decode().strip() if key else ""
 
 
-def sentence_of(error: BaseException) -> str:
+def error_message(error: BaseException) -> str:
     """Return the exception's message, or its type name if the message is empty."""
     return str(error).strip() or type(error).__name__

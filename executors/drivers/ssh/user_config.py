@@ -35,7 +35,15 @@ _COMMENT = re.compile(
 #: `ProxyCommand` and `Match exec`.
 _SHELL_SYNTAX = re.compile(r"""^-|[\x00-\x20'"`;&<>|(){}]|\$.|\\$""")
 #: Options in the output of `ssh -G` that asyncssh interprets like OpenSSH.
-_PASSED_ON = ("addressfamily", "bindaddress", "ciphers", "hostkeyalias", "kexalgorithms", "macs", "pkcs11provider")
+_FORWARDED_OPTIONS = (
+    "addressfamily",
+    "bindaddress",
+    "ciphers",
+    "hostkeyalias",
+    "kexalgorithms",
+    "macs",
+    "pkcs11provider",
+)
 _DEFAULT_KEYS = ("~/.ssh/id_rsa", "~/.ssh/id_ecdsa", "~/.ssh/id_ed25519")
 
 
@@ -69,13 +77,13 @@ def resolve(address: str, port: int, user: str, config: Path | None) -> HostConf
     for name in (address, user):
         if _SHELL_SYNTAX.search(name):
             raise ValueError(f"{name!r} is not a valid host or user name; remove spaces and shell characters from it")
-    if values := _ask_openssh(address, port, user, config):
+    if values := _query_openssh(address, port, user, config):
         return _from_openssh(address, values)
     text = _COMMENT.sub(r"\1", text_files.decode(config.read_bytes(), "replace")) if config.exists() else ""
     return _with_asyncssh(address, port if port != PORT else (), user, text, config)
 
 
-def _ask_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
+def _query_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
     """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
     command = ["ssh", "-G", *(["-p", str(port)] if port != PORT else []), *(["-l", user] if user else [])]
     # -F also disables /etc/ssh/ssh_config, so pass it only for a file that `ssh` does not read by default.
@@ -138,7 +146,7 @@ def _from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig
 
     proxy = value_of("proxycommand")
     options = _options(
-        "".join(f"{name} {value_of(name)}\n" for name in _PASSED_ON if value_of(name)),
+        "".join(f"{name} {value_of(name)}\n" for name in _FORWARDED_OPTIONS if value_of(name)),
         host=host,
         port=int(port),
         username=user,

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from executors.machine.gpu.nvml import UNSEEN, Scan, Scanner, unseen_gpu
+from executors.machine.gpu.nvml import PLACEHOLDER_UUID, Scan, Scanner, placeholder_gpu
 from statemachine.types import Gpu
 
 log = logging.getLogger(__name__)
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 _INDEX = re.compile(r"\+?[0-9]{1,9}")
 _UUID = re.compile(r"(?:GPU|MIG)-[\w/-]+", re.ASCII | re.IGNORECASE)
 #: Values of the first CUDA_VISIBLE_DEVICES entry that users and Slurm set to hide all GPUs deliberately.
-_HIDING = frozenset({"", "-1", "none", "nodevfiles"})
+_HIDE_ALL_VALUES = frozenset({"", "-1", "none", "nodevfiles"})
 #: A script that prints the device UUIDs in CUDA's order. It runs in a subprocess so that the node never loads CUDA.
 _LIST_CUDA_DEVICES = """
 import ctypes, sys, uuid
@@ -69,7 +69,7 @@ class GpuGrant:
         """Build the grant from a node's `gpus` setting and environment. Raises ValueError if the setting is invalid."""
         variable = environment.get("CUDA_VISIBLE_DEVICES")
         visible = None if variable is None else tuple(entry.strip() for entry in variable.rstrip(", ").split(","))
-        if visible and visible[0].lower() in _HIDING:
+        if visible and visible[0].lower() in _HIDE_ALL_VALUES:
             visible = ()
         return cls(parse_setting(setting), visible, environment.get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID")
 
@@ -101,7 +101,7 @@ class GrantedGpus:
         # Both device orders are cached, so that the index of a failed device never shifts to another user's device.
         self._pci_order: list[str] = []
         self._cuda_order: list[str] = []
-        self._logged: set[str] = set()
+        self._logged_entries: set[str] = set()
 
     def scan(self) -> Scan:
         """Return the allowed GPUs, plus a faulty placeholder GPU if the grant cannot be resolved. Blocks."""
@@ -109,19 +109,19 @@ class GrantedGpus:
             source = "the gpus setting" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
             return Scan(absent=f"{source} excludes all GPUs on this node")
         scan = self._scanner.scan()
-        if self._grant.setting is self._grant.visible is None or all(gpu.uuid == UNSEEN for gpu in scan.gpus):
+        if self._grant.setting is self._grant.visible is None or all(gpu.uuid == PLACEHOLDER_UUID for gpu in scan.gpus):
             return scan
         order = self._pci_order or list(dict.fromkeys(gpu.part_of or gpu.uuid for gpu in scan.gpus))
         if not any(gpu.fault.startswith("lost") for gpu in scan.gpus):
             self._pci_order = order
-        by_setting, setting_fault = self._by_setting(scan, order)
-        by_variable, variable_fault = self._by_variable(scan, order)
+        by_setting, setting_fault = self._allowed_by_setting(scan, order)
+        by_variable, variable_fault = self._allowed_by_variable(scan, order)
         granted = by_setting & by_variable
         gpus = tuple(gpu for gpu in scan.gpus if gpu.uuid in granted)
         fault = setting_fault or variable_fault
         return dataclasses.replace(
             scan,
-            gpus=gpus + (unseen_gpu(fault) if fault else ()),
+            gpus=gpus + (placeholder_gpu(fault) if fault else ()),
             readings={uuid: reading for uuid, reading in (scan.readings or {}).items() if uuid in granted},
             absent=scan.absent if gpus else fault or "the gpus setting and CUDA_VISIBLE_DEVICES exclude all GPUs",
         )
@@ -129,29 +129,29 @@ class GrantedGpus:
     def close(self) -> None:
         self._scanner.close()
 
-    def _by_setting(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+    def _allowed_by_setting(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that the `gpus` setting allows, and a fault message if an entry matches no device."""
         if self._grant.setting is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        matches = {entry: _match(entry, scan, order) for entry in self._grant.setting}
+        matches = {entry: _match_entry(entry, scan, order) for entry in self._grant.setting}
         unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
         fault = f"grant: {unknown[:120]} in the gpus setting does not match exactly one GPU; check nvidia-smi -L"
         return set().union(*matches.values()), fault if unknown else ""
 
-    def _by_variable(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+    def _allowed_by_variable(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and a fault message if its indexes cannot be resolved."""
         entries = self._grant.visible
         if entries is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        if not self._grant.pci_order and _differ(scan.gpus) and any(map(_INDEX.fullmatch, entries)):
+        if not self._grant.pci_order and _has_mixed_models(scan.gpus) and any(map(_INDEX.fullmatch, entries)):
             order = self._cuda_order = self._cuda_order or self._ask_cuda()
             if not order:
                 return set(), UNKNOWN_ORDER
         allowed: set[str] = set()
         for entry in entries:
-            if not (uuids := _match(entry, scan, order)):
-                if entry not in self._logged:
-                    self._logged.add(entry)
+            if not (uuids := _match_entry(entry, scan, order)):
+                if entry not in self._logged_entries:
+                    self._logged_entries.add(entry)
                     detail = "ignoring CUDA_VISIBLE_DEVICES from this entry on: it does not match exactly one GPU"
                     log.warning("event=gpu_grant_invalid entry=%s detail=%s", entry, detail)
                 break
@@ -159,12 +159,12 @@ class GrantedGpus:
         return allowed, ""
 
 
-def _differ(gpus: Sequence[Gpu]) -> bool:
+def _has_mixed_models(gpus: Sequence[Gpu]) -> bool:
     """Return whether the GPUs are of different models. CUDA numbers identical GPUs in PCI bus order."""
     return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
 
 
-def _match(entry: str, scan: Scan, order: Sequence[str]) -> set[str]:
+def _match_entry(entry: str, scan: Scan, order: Sequence[str]) -> set[str]:
     """Return the UUIDs of the GPUs that an entry selects, or an empty set if it is unknown or ambiguous."""
     if _INDEX.fullmatch(entry):
         devices = set(order[int(entry) : int(entry) + 1])

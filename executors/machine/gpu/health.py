@@ -42,7 +42,7 @@ from statemachine.types import Gpu
 #: Number of consecutive scans with hardware throttling after which a GPU is suspect.
 SLOW_SCANS = 5
 #: Number of distinct work items that must fail consecutively with CUDA errors before a GPU can be suspect.
-FAILED_ITEMS = 3
+MIN_FAILED_ITEMS = 3
 #: Maximum number of failures recorded per GPU, and of recent cluster jobs that they are compared with.
 MAX_FAILURES = 16
 MAX_JOBS = 5_000
@@ -53,10 +53,10 @@ INITIAL_PID_NAMESPACE = "pid:[4026531836]"
 #: Rounding steps for reported values. A value is reported again only when it moves by more than half a step.
 FOREIGN_STEP_BYTES = 1 * GIB
 BUSY_STEP_PERCENT = 25
-HEAT_STEP_C = 10
+TEMPERATURE_STEP_C = 10
 
 
-class Doubt(NamedTuple):
+class GpuSuspicion(NamedTuple):
     """The reason why a GPU is suspect, and whether the GPU stays drained until an operator lifts the drain."""
 
     reason: str
@@ -111,25 +111,25 @@ def _results_elsewhere(
 
 
 class SuspectGpus:
-    """Collects evidence of GPU faults. `doubts` holds the GPUs that should be drained, by UUID."""
+    """Collects evidence of GPU faults. `suspicions` holds the GPUs that should be drained, by UUID."""
 
     def __init__(self) -> None:
-        self.doubts: dict[str, Doubt] = {}
-        self._slow: dict[str, int] = {}
+        self.suspicions: dict[str, GpuSuspicion] = {}
+        self._throttled_scans: dict[str, int] = {}
         self._failed: dict[str, dict[str, GpuFailure]] = {}
 
     def event(self, uuid: str, xid: int) -> None:
         advice = xids.advice(xid)
-        if advice.drain is not DrainSpan.NONE and not (uuid in self.doubts and self.doubts[uuid].until_lifted):
+        if advice.drain is not DrainSpan.NONE and not (uuid in self.suspicions and self.suspicions[uuid].until_lifted):
             reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
-            self.doubts[uuid] = Doubt(reason, advice.drain is DrainSpan.UNTIL_LIFTED)
+            self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainSpan.UNTIL_LIFTED)
 
-    def clocks(self, uuid: str, slowdown: str) -> None:
+    def record_clocks(self, uuid: str, slowdown: str) -> None:
         """Record the clock state from one scan. `slowdown` is empty if the GPU is not throttled."""
-        self._slow[uuid] = self._slow.get(uuid, 0) + 1 if slowdown else 0
-        if self._slow[uuid] >= SLOW_SCANS:
-            self._slow[uuid] = 0
-            self.doubts.setdefault(uuid, Doubt(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
+        self._throttled_scans[uuid] = self._throttled_scans.get(uuid, 0) + 1 if slowdown else 0
+        if self._throttled_scans[uuid] >= SLOW_SCANS:
+            self._throttled_scans[uuid] = 0
+            self.suspicions.setdefault(uuid, GpuSuspicion(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
 
     def ended(self, job: Job, template: str, *, succeeded: bool, over_cuda: bool) -> None:
         """Record a job's outcome for its GPUs. `over_cuda` means a CUDA failure other than running out of memory."""
@@ -141,19 +141,19 @@ class SuspectGpus:
                 if len(failures) < MAX_FAILURES:
                     failures.setdefault(job.work, GpuFailure(job.work, template, job.granted_at_ms))
 
-    def to_compare(self) -> dict[str, tuple[GpuFailure, ...]]:
+    def failures_to_check(self) -> dict[str, tuple[GpuFailure, ...]]:
         """Return the GPUs with enough consecutive failures to be checked by `devices_to_blame`."""
-        return {u: tuple(items.values()) for u, items in self._failed.items() if len(items) >= FAILED_ITEMS}
+        return {u: tuple(items.values()) for u, items in self._failed.items() if len(items) >= MIN_FAILED_ITEMS}
 
     def blame(self, devices: Mapping[str, str]) -> None:
         """Mark GPUs as suspect and clear their recorded failures, so that the failures are not counted again."""
         for uuid, reason in devices.items():
             self._failed.pop(uuid, None)
-            self.doubts.setdefault(uuid, Doubt(reason))
+            self.suspicions.setdefault(uuid, GpuSuspicion(reason))
 
     def drained(self, uuid: str) -> None:
         """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""
-        self.doubts.pop(uuid, None)
+        self.suspicions.pop(uuid, None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +215,7 @@ def memory_of_jobs(
     return dict(bytes_by_job)
 
 
-def job_of(pid: int, jobs_dir: Path) -> str:
+def find_job_of_process(pid: int, jobs_dir: Path) -> str:
     """Return the ID of the job that a process belongs to, or an empty string.
 
     The job is identified by a directory under `jobs_dir` in the environment of the process or one of its ancestors.
@@ -253,5 +253,5 @@ def reported_gpu(gpu: Gpu, reading: GpuReading | None, foreign: int, before: Gpu
         gpu,
         foreign_bytes=min(round_to_step(last.foreign_bytes, foreign, FOREIGN_STEP_BYTES), gpu.memory_bytes),
         busy_percent=round_to_step(last.busy_percent, reading.utilization_percent or 0, BUSY_STEP_PERCENT),
-        temperature_c=round_to_step(last.temperature_c, reading.temperature_c or 0, HEAT_STEP_C),
+        temperature_c=round_to_step(last.temperature_c, reading.temperature_c or 0, TEMPERATURE_STEP_C),
     )

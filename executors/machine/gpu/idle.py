@@ -19,7 +19,7 @@ IDLE_PERCENT = 1
 #: The time allowed for a program to import its libraries and load its model.
 START_UP_S = 60.0
 #: A GPU's idle time is reset if no program on it has been past its start-up period for this long.
-FORGET_S = 300.0
+IDLE_RESET_S = 300.0
 #: The maximum idle time added per update, so that a machine suspend or a blocked event loop is not counted.
 MAX_STEP_S = 60.0
 
@@ -59,7 +59,7 @@ class IdleGpus:
             previous = self._idle.get(uuid)
             if uuid in expected_busy:
                 idle[uuid] = _IdleTime((previous.total_s if previous else 0.0) + step_s, now_s)
-            elif previous and now_s - previous.counted_at_s < FORGET_S:
+            elif previous and now_s - previous.counted_at_s < IDLE_RESET_S:
                 idle[uuid] = previous
         self._idle = idle
         overdue = tuple(sorted(uuid for uuid, time in idle.items() if limit_s and time.total_s >= limit_s))

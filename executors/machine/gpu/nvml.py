@@ -41,7 +41,7 @@ from statemachine.types import Gpu
 log = logging.getLogger(__name__)
 
 #: NVML errors that mean the device or driver does not provide a value. Any other error means that the device is lost.
-NOT_PROVIDED = frozenset(
+UNAVAILABLE_VALUE_ERRORS = frozenset(
     {
         pynvml.NVML_ERROR_NOT_SUPPORTED,
         pynvml.NVML_ERROR_NO_PERMISSION,
@@ -51,7 +51,7 @@ NOT_PROVIDED = frozenset(
     }
 )
 #: NVML errors that mean the installed NVML version does not have the function.
-MISSING = frozenset({pynvml.NVML_ERROR_FUNCTION_NOT_FOUND, pynvml.NVML_ERROR_DEPRECATED})
+MISSING_FUNCTION_ERRORS = frozenset({pynvml.NVML_ERROR_FUNCTION_NOT_FOUND, pynvml.NVML_ERROR_DEPRECATED})
 #: The assumed size of a GPU that has dedicated memory but does not report how much. A job can still use the whole GPU.
 UNKNOWN_MEMORY_BYTES = host.GIB
 #: The minimum duration of an NVML session. Only a new session detects a GPU that was reset, but events are missed while
@@ -64,7 +64,7 @@ PROCESS_LISTS = tuple(
     f"nvmlDeviceGet{kind}RunningProcesses_v3 nvmlDeviceGet{kind}RunningProcesses_v2" for kind in ("Graphics", "Compute")
 )
 #: Descriptions of the recovery actions that the driver can request, by action code.
-RECOVERIES = {
+RECOVERY_DESCRIPTIONS = {
     1: "a device reset",
     2: "a reboot of the machine",
     3: "a stop of all peer-to-peer traffic with other devices",
@@ -74,10 +74,10 @@ RECOVERIES = {
     7: "a reboot of the machine",
 }
 #: The UUID of the placeholder GPU that is reported when the driver lists no devices.
-UNSEEN = "unseen"
+PLACEHOLDER_UUID = "unseen"
 #: The driver is considered hung if a scan takes longer. Without persistence mode, the first scan takes many seconds.
 SCAN_TIMEOUT_S = 30.0
-HUNG = "driver: not responding; check nvidia-smi and dmesg on the node (a reboot is often required)"
+HUNG_DRIVER_FAULT = "driver: not responding; check nvidia-smi and dmesg on the node (a reboot is often required)"
 #: Clock throttling reasons that indicate a problem, by their bit in NVML's bit mask.
 SLOWDOWNS = {0x8: "hardware slowdown", 0x40: "thermal slowdown", 0x80: "power brake"}
 
@@ -145,8 +145,8 @@ class NvmlScanner:
         #: Functions that this NVML version does not have. Each is logged once.
         self._missing: set[str] = set()
         #: The last known records of each device, by UUID: either the whole device or its MIG instances.
-        self._seen: dict[str, tuple[Gpu, ...]] = {}
-        self._uuid_at: dict[int, str] = {}
+        self._known_devices: dict[str, tuple[Gpu, ...]] = {}
+        self._uuid_by_index: dict[int, str] = {}
         self._mig_names: dict[str, str] = {}
 
     def scan(self) -> Scan:
@@ -163,9 +163,9 @@ class NvmlScanner:
                 count = int(self._nvml.nvmlDeviceGetCount())
             except self._nvml.NVMLError as error:
                 self._end_session()
-                faulty_gpus = self._lost(set(self._seen), f"lost: NVML reports no devices: {error}")
+                faulty_gpus = self._mark_lost(set(self._known_devices), f"lost: NVML reports no devices: {error}")
                 if not faulty_gpus and error.value != self._nvml.NVML_ERROR_LIBRARY_NOT_FOUND:
-                    faulty_gpus = unseen_gpu(f"driver: {error}")
+                    faulty_gpus = placeholder_gpu(f"driver: {error}")
                 return Scan(
                     faulty_gpus, {}, absent=f"NVML reports no devices: {error}", xids=xids, mig_names=self._mig_names
                 )
@@ -174,14 +174,16 @@ class NvmlScanner:
             readings: dict[str, GpuReading] = {}
             listed: set[str] = set()
             for index in range(count):
-                listed.add(self._device(index, gpus, readings))
-            gpus += self._lost(set(self._seen) - listed, "lost: the driver no longer lists this GPU")
+                listed.add(self._scan_device(index, gpus, readings))
+            gpus += self._mark_lost(set(self._known_devices) - listed, "lost: the driver no longer lists this GPU")
             if count and not gpus:
-                gpus += unseen_gpu(f"driver: this node has no access to any of the machine's GPUs ({count} installed)")
+                gpus += placeholder_gpu(
+                    f"driver: this node has no access to any of the machine's GPUs ({count} installed)"
+                )
             driver = _text(self._ask("nvmlSystemGetDriverVersion") or "")
             cuda = int(self._ask("nvmlSystemGetCudaDriverVersion_v2") or 0)
             self._stale = any(gpu.fault.startswith("lost") for gpu in gpus)
-            return Scan(tuple(gpus), readings, "", driver, _cuda(cuda), xids, dict(self._mig_names))
+            return Scan(tuple(gpus), readings, "", driver, _format_cuda_version(cuda), xids, dict(self._mig_names))
 
     def close(self) -> None:
         with self._lock:
@@ -195,10 +197,10 @@ class NvmlScanner:
             self._ask("nvmlShutdown")
             self._ready = self._stale = False
 
-    def _lost(self, devices: set[str], fault: str) -> tuple[Gpu, ...]:
-        return tuple(replace(gpu, fault=fault[:256]) for uuid in sorted(devices) for gpu in self._seen[uuid])
+    def _mark_lost(self, devices: set[str], fault: str) -> tuple[Gpu, ...]:
+        return tuple(replace(gpu, fault=fault[:256]) for uuid in sorted(devices) for gpu in self._known_devices[uuid])
 
-    def _device(self, number: int, gpus: list[Gpu], readings: dict[str, GpuReading]) -> str:
+    def _scan_device(self, number: int, gpus: list[Gpu], readings: dict[str, GpuReading]) -> str:
         """Add one device to `gpus` and `readings`, unless this node has no access to it. Return the device's UUID."""
         nvml = self._nvml
         try:
@@ -207,13 +209,13 @@ class NvmlScanner:
             kernel_managed = self._ask("nvmlDeviceGetNumaNodeId", handle) is not None
             memory, instances = self._memory(handle, kernel_managed), self._instances(handle, kernel_managed)
         except nvml.NVMLError as error:
-            known_uuid = self._uuid_at.get(number, "")
+            known_uuid = self._uuid_by_index.get(number, "")
             if known_uuid:
-                gpus += self._lost({known_uuid}, f"lost: {error}")
+                gpus += self._mark_lost({known_uuid}, f"lost: {error}")
             elif error.value != nvml.NVML_ERROR_NO_PERMISSION:  # This error means another container owns the device.
                 gpus.append(Gpu(uuid=f"index-{number}", fault=f"lost: {error}"[:256]))
             return known_uuid
-        self._watch(handle, uuid)
+        self._subscribe_to_events(handle, uuid)
         pci = self._ask("nvmlDeviceGetPciInfo", handle)
         no_instance_fault = "mig: the GPU is in MIG mode but has no instances; create instances or disable MIG mode"
         physical_gpu = Gpu(
@@ -228,7 +230,7 @@ class NvmlScanner:
             replace(
                 physical_gpu,
                 uuid=key,
-                name=self._part_name(physical_gpu.name, instance),
+                name=self._instance_name(physical_gpu.name, instance),
                 memory_bytes=mig_memory.total_bytes,
                 part_of=uuid,
             )
@@ -239,9 +241,9 @@ class NvmlScanner:
         for instance, key, _ in instances or ():
             gpu_id, compute_id = (self._ask(f"nvmlDeviceGet{kind}InstanceId", instance) for kind in ("Gpu", "Compute"))
             self._mig_names[f"MIG-{uuid}/{gpu_id}/{compute_id}"] = key
-        self._uuid_at[number] = uuid
-        self._seen[uuid] = instance_gpus or (physical_gpu,)
-        gpus += self._seen[uuid]
+        self._uuid_by_index[number] = uuid
+        self._known_devices[uuid] = instance_gpus or (physical_gpu,)
+        gpus += self._known_devices[uuid]
         return uuid
 
     def _memory(self, device: Any, kernel_managed: bool) -> GpuMemory:
@@ -252,7 +254,7 @@ class NvmlScanner:
         try:
             info = self._memory_info(device)
         except self._nvml.NVMLError as error:
-            if error.value not in NOT_PROVIDED:
+            if error.value not in UNAVAILABLE_VALUE_ERRORS:
                 raise
             shared = error.value == self._nvml.NVML_ERROR_NOT_SUPPORTED
             return GpuMemory(host.memory_bytes() if shared else UNKNOWN_MEMORY_BYTES, None)
@@ -268,11 +270,11 @@ class NvmlScanner:
         try:
             return self._nvml.nvmlDeviceGetMemoryInfo(device, version=self._nvml.nvmlMemory_v2)
         except self._nvml.NVMLError as error:
-            if error.value not in MISSING:
+            if error.value not in MISSING_FUNCTION_ERRORS:
                 raise
             return self._nvml.nvmlDeviceGetMemoryInfo(device)
 
-    def _part_name(self, device_name: str, instance: Any) -> str:
+    def _instance_name(self, device_name: str, instance: Any) -> str:
         """Return the device name plus the MIG instance's share of cores and memory, such as `MIG 1g.10gb`."""
         attributes = self._ask("nvmlDeviceGetAttributes_v2", instance)
         if attributes is None:
@@ -321,15 +323,15 @@ class NvmlScanner:
 
     def _fault(self, handle: Any) -> str:
         if action := self._field(handle, RECOVERY_ACTION):
-            return f"recovery: the driver requires {RECOVERIES.get(action, f'recovery action {action}')}"
+            return f"recovery: the driver requires {RECOVERY_DESCRIPTIONS.get(action, f'recovery action {action}')}"
         rows = self._ask("nvmlDeviceGetRemappedRows", handle)
         if rows and rows[3]:
             return "row remapping: remapping a memory row failed; the device needs repair"
         if self._ask("nvmlDeviceGetRetiredPagesPendingStatus", handle):
             return "pages: memory pages are pending retirement; reset the device"
-        return self._heat(handle)
+        return self._temperature_fault(handle)
 
-    def _heat(self, handle: Any) -> str:
+    def _temperature_fault(self, handle: Any) -> str:
         """Return a fault message if the device is overheating, or an empty string otherwise."""
         threshold_type = self._nvml.NVML_TEMPERATURE_THRESHOLD_SHUTDOWN
         limit = self._ask("nvmlDeviceGetTemperatureThreshold", handle, threshold_type)
@@ -352,7 +354,7 @@ class NvmlScanner:
         values = self._ask("nvmlDeviceGetFieldValues", handle, [field_id])
         return int(values[0].value.siVal) if values and values[0].nvmlReturn == self._nvml.NVML_SUCCESS else None
 
-    def _watch(self, handle: Any, uuid: str) -> None:
+    def _subscribe_to_events(self, handle: Any, uuid: str) -> None:
         """Subscribe to a device's critical events, once per NVML session."""
         if uuid not in self._events and (events := self._ask("nvmlEventSetCreate")) is not None:
             self._events[uuid] = events
@@ -381,7 +383,7 @@ class NvmlScanner:
                 if call is not None:
                     return call(*arguments)
             except self._nvml.NVMLError as error:
-                exists |= error.value not in MISSING
+                exists |= error.value not in MISSING_FUNCTION_ERRORS
         if not exists and functions not in self._missing:
             self._missing.add(functions)
             names = " or ".join(functions.split())
@@ -399,28 +401,30 @@ class TimeLimitedScanner:
 
     def __init__(self, scanner: Scanner, within_s: float = SCAN_TIMEOUT_S) -> None:
         self._scanner = scanner
-        self._within_s = within_s
+        self._timeout_s = within_s
         #: Receives the result of the scan in progress. None if no scan is running.
-        self._answer: Queue[Scan] | None = None
-        self._late = False
+        self._result_queue: Queue[Scan] | None = None
+        self._timed_out = False
         self._last = Scan()
 
     def scan(self) -> Scan:
         """Scan all GPUs. On a timeout or error, return the GPUs from the last scan with a fault. Blocks."""
-        if self._answer is None:
-            self._answer = Queue()
+        if self._result_queue is None:
+            self._result_queue = Queue()
             # Use a daemon thread, so that a call that hangs in the driver cannot prevent the process from exiting.
-            Thread(target=self._look, args=(self._answer,), name="gpus", daemon=True).start()
+            Thread(target=self._run_scan, args=(self._result_queue,), name="gpus", daemon=True).start()
         try:
-            scan = self._answer.get(timeout=None if self._late else self._within_s, block=not self._late)
+            scan = self._result_queue.get(
+                timeout=None if self._timed_out else self._timeout_s, block=not self._timed_out
+            )
         except Empty:
-            self._late = True
-            return self._faulty(HUNG)
-        self._answer, self._late = None, False
+            self._timed_out = True
+            return self._faulty(HUNG_DRIVER_FAULT)
+        self._result_queue, self._timed_out = None, False
         self._last = scan
         return scan
 
-    def _look(self, results: Queue[Scan]) -> None:
+    def _run_scan(self, results: Queue[Scan]) -> None:
         try:
             scan = self._scanner.scan()
         except Exception as error:  # No driver or pynvml error may disrupt CPU-only jobs.
@@ -430,23 +434,23 @@ class TimeLimitedScanner:
 
     def _faulty(self, fault: str) -> Scan:
         """Return the GPUs from the last scan, all marked with `fault`."""
-        gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or unseen_gpu(fault)
+        gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or placeholder_gpu(fault)
         return Scan(gpus, {}, fault, self._last.driver, self._last.cuda)
 
     def close(self) -> None:
-        if self._answer is None:  # Closing during a scan would also block on the driver.
+        if self._result_queue is None:  # Closing during a scan would also block on the driver.
             self._scanner.close()
 
 
-def unseen_gpu(fault: str) -> tuple[Gpu, ...]:
+def placeholder_gpu(fault: str) -> tuple[Gpu, ...]:
     """Return a faulty placeholder GPU, so that operators notice a machine whose driver lists no devices."""
-    return (Gpu(uuid=UNSEEN, fault=fault[:256]),)
+    return (Gpu(uuid=PLACEHOLDER_UUID, fault=fault[:256]),)
 
 
 def _text(value: str | bytes) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 
-def _cuda(number: int) -> str:
+def _format_cuda_version(number: int) -> str:
     """Format an NVML CUDA version number, such as 12040 as `12.4`. Return an empty string for 0."""
     return f"{number // 1000}.{number % 1000 // 10}" if number else ""

@@ -45,12 +45,14 @@ CATALOG = (
 UNKNOWN = Advice("look up the error in NVIDIA's XID catalog", DrainSpan.FOR_A_WHILE)
 
 
-def _numbers(text: str) -> range:
+def _parse_range(text: str) -> range:
     first, _, last = text.partition("-")
     return range(int(first), int(last or first) + 1)
 
 
-_BY_XID = {xid: Advice(text, drain) for text, drain, xids in CATALOG for part in xids.split() for xid in _numbers(part)}
+_BY_XID = {
+    xid: Advice(text, drain) for text, drain, xids in CATALOG for part in xids.split() for xid in _parse_range(part)
+}
 
 
 def advice(xid: int) -> Advice:

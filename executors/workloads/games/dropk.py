@@ -50,27 +50,27 @@ class DropK:
         tallest = max(len(column) for column in board.columns)
         # A full column maps to the sentinel cell, so looking up the landing cell needs no special case.
         landing_cells = [[*column, *([self._sentinel] * (tallest + 1 - len(column)))] for column in board.columns]
-        self._falls = np.array(landing_cells)
+        self._landing_cells = np.array(landing_cells)
         self._capacity = np.array([len(column) for column in board.columns])
         self._columns = np.arange(board.width)
         # For each direction and cell, the k - 1 neighbors on either side, padded to 8 so that they pack into a byte.
-        self._around = np.full((len(board.directions), self._sentinel + 1, 8), self._sentinel)
+        self._neighbor_cells = np.full((len(board.directions), self._sentinel + 1, 8), self._sentinel)
         windows = board.windows(k)
         forward_lines = (line[k - 1 :] for lines in windows.values() for line in lines)
         self.winning_lines = np.array([line for line in forward_lines if OFF_BOARD not in line])
         for cell, lines in windows.items():
             neighbors = np.delete(np.array(lines), k - 1, 1)
-            self._around[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
+            self._neighbor_cells[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
         self._k = k
-        self._completes = _completing(k)
+        self._completes = _completion_table(k)
         self._empty = np.full(self._sentinel + 1, OFF_BOARD, np.int8)
         self._empty[[cell for column in board.columns for cell in column]] = 0
         # For each player to move, maps a cell value (0 to `players`, then OFF_BOARD) to its observation code.
-        self._seen = np.array(
+        self._observation_codes = np.array(
             [[0, *((seat - mover) % players + 2 for seat in range(players)), OFF_BOARD] for mover in range(players)],
             np.int8,
         )
-        self._names = np.random.default_rng(0).integers(2**64, size=(self._sentinel + 1, players), dtype=np.uint64)
+        self._hash_keys = np.random.default_rng(0).integers(2**64, size=(self._sentinel + 1, players), dtype=np.uint64)
         self.preference = 1.0 / (1.0 + np.abs(self._columns - (board.width - 1) / 2))
         self.symmetries = (Symmetry(np.array(board.mirror()), self._columns[::-1].copy()),)
 
@@ -87,15 +87,15 @@ class DropK:
         return (state.heights < self._capacity) & ~self.done(state)[:, None]
 
     def winning(self, state: Drop) -> Array:
-        return self._lines(state, self._falls[self._columns, state.heights]) & self.legal(state)
+        return self._completes_line(state, self._landing_cells[self._columns, state.heights]) & self.legal(state)
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
-        landing = self._falls[self._columns, state.heights]
+        landing = self._landing_cells[self._columns, state.heights]
         neighbors = self._neighbours(state, landing)
-        free = _packed(neighbors == 0)
+        free = _pack_bits(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
         progress = [
-            self._progress[_packed(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0) for seat in seats
+            self._progress[_pack_bits(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0) for seat in seats
         ]
         return progress[0], np.add.reduce(progress[1:])
 
@@ -103,9 +103,9 @@ class DropK:
         rows = np.arange(len(action))
         active = ~self.done(state)
         # For a finished game, the move writes OFF_BOARD to the sentinel cell, which changes nothing.
-        landing = np.where(active, self._falls[action, state.heights[rows, action]], self._sentinel)
+        landing = np.where(active, self._landing_cells[action, state.heights[rows, action]], self._sentinel)
         seat = self.mover(state)
-        won = self._lines(state, landing[:, None])[:, 0] & active
+        won = self._completes_line(state, landing[:, None])[:, 0] & active
         cells, heights = state.cells.copy(), state.heights.copy()
         cells[rows, landing] = np.where(active, seat + 1, OFF_BOARD)
         heights[rows, action] += active
@@ -114,12 +114,12 @@ class DropK:
             heights,
             state.ply + active,
             np.where(won, seat, state.winner),
-            state.name + self._names[landing, seat] * active,
+            state.name + self._hash_keys[landing, seat] * active,
         )
 
     def observe(self, state: Drop) -> Array:
-        codes = self._seen[self.mover(state)[:, None], state.cells]
-        codes[np.arange(len(codes))[:, None], self._falls[self._columns, state.heights]] = 1
+        codes = self._observation_codes[self.mover(state)[:, None], state.cells]
+        codes[np.arange(len(codes))[:, None], self._landing_cells[self._columns, state.heights]] = 1
         return codes[:, :-1].reshape(-1, self.height, self.width)
 
     def restore(self, observation: Array) -> Drop:
@@ -129,7 +129,7 @@ class DropK:
         ply = discs.sum(1)
         seat = (codes - 2 + (ply % self.players)[:, None]) % self.players
         cells = np.where(discs, seat + 1, np.minimum(codes, 0)).astype(np.int8)
-        disc_keys = self._names[np.arange(self._sentinel), seat] * discs
+        disc_keys = self._hash_keys[np.arange(self._sentinel), seat] * discs
         return Drop(
             np.pad(cells, ((0, 0), (0, 1)), constant_values=OFF_BOARD),
             discs.reshape(observation.shape).sum(1),
@@ -153,16 +153,16 @@ class DropK:
         wins = state.winner[:, None] == np.arange(self.players)
         return np.where((state.winner == NOBODY)[:, None], np.float32(1 / self.players), wins.astype(np.float32))
 
-    def _lines(self, state: Drop, landing: Array) -> Array:
+    def _completes_line(self, state: Drop, landing: Array) -> Array:
         """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
         own_discs = self._neighbours(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
-        completes_line: Array = np.logical_or.reduce(self._completes.take(_packed(own_discs)))
+        completes_line: Array = np.logical_or.reduce(self._completes.take(_pack_bits(own_discs)))
         return completes_line
 
     def _neighbours(self, state: Drop, landing: Array) -> Array:
         """Return the contents of the cells on either side of each ``landing`` cell, int8 [directions, batch, n, 8]."""
         row_offsets = np.arange(len(landing)) * state.cells.shape[1]
-        neighbors: Array = state.cells.ravel().take(self._around.take(landing, 1) + row_offsets[:, None, None])
+        neighbors: Array = state.cells.ravel().take(self._neighbor_cells.take(landing, 1) + row_offsets[:, None, None])
         return neighbors
 
     @cached_property
@@ -178,12 +178,12 @@ class DropK:
         return table
 
 
-def _packed(bits: Array) -> Array:
+def _pack_bits(bits: Array) -> Array:
     """Pack the last axis of a bool array [..., 8] into one uint8."""
     return np.packbits(bits).reshape(bits.shape[:-1])
 
 
-def _completing(k: int) -> Array:
+def _completion_table(k: int) -> Array:
     """Build a lookup table, bool [256], of the neighbor bitmasks for which a disc in the center makes k in a row."""
     table: Array = np.logical_or.reduce(np.logical_and.reduce(_windows(k, centre=True), 2), 1)
     return table

@@ -36,12 +36,12 @@ class Compiled:
     """
 
     def __init__(self, game: AnyGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
-        for name, shape in _shapes(game, spec).items():
+        for name, shape in _weight_shapes(game, spec).items():
             if weights[name].shape != shape:
                 raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
-        graph = _graph(game, weights, spec)
+        graph = _build_graph(game, weights, spec)
         self.session = onnxruntime.InferenceSession(graph, options, providers=["CPUExecutionProvider"])
         self.part = max(32, CELLS_AT_A_TIME // (game.height * game.width))
         self.inside = existing_cells(game)
@@ -51,11 +51,11 @@ class Compiled:
 
     def __call__(self, observation: Array) -> tuple[Array, Array]:
         chunks = [observation[start : start + self.part] for start in range(0, len(observation), self.part)]
-        results = self.pool.map(self._answer, chunks) if self.pool else map(self._answer, chunks)
+        results = self.pool.map(self._infer_chunk, chunks) if self.pool else map(self._infer_chunk, chunks)
         logits, scores = zip(*results, strict=True)
         return np.concatenate(logits), np.concatenate(scores)
 
-    def _answer(self, observation: Array) -> tuple[Array, Array]:
+    def _infer_chunk(self, observation: Array) -> tuple[Array, Array]:
         # The last row represents all cells outside the board.
         board = np.full((len(self.inside) + 1, len(observation)), OFF_BOARD, np.int8)
         board[:-1] = observation.reshape(len(observation), -1).T[self.inside]
@@ -66,7 +66,7 @@ class Compiled:
         return logits, scores
 
 
-def _shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
+def _weight_shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     """Return the expected shape of each weight tensor, by name."""
     channels = spec.channels
     shapes: dict[str, tuple[int, ...]] = {
@@ -92,14 +92,14 @@ def _shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     return shapes
 
 
-def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
+def _build_graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     """Build the ONNX equivalent of `net.Net`, with each batch normalization folded into the preceding convolution.
 
     All intermediate tensors have the batch as their last axis, so each operation is a multiplication by a constant
     matrix.
     """
     graph = Graph()
-    rows, columns = (_Tiles.over(size, spec.channels) for size in (game.height, game.width))
+    rows, columns = (_WinogradTiles.over(size, spec.channels) for size in (game.height, game.width))
     shaped = graph.shaped
 
     def fold_batch_norm(name: str) -> tuple[Array, Array]:
@@ -169,7 +169,7 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Tiles:
+class _WinogradTiles:
     """Winograd transform matrices for a size-3 convolution along one axis of the board.
 
     The axis is split into ``count`` tiles. ``into`` [points of all tiles, cells] and ``kernel`` [points per tile, 3]
@@ -184,7 +184,7 @@ class _Tiles:
     back: Array
 
     @classmethod
-    def over(cls, size: int, channels: int) -> _Tiles:
+    def over(cls, size: int, channels: int) -> _WinogradTiles:
         """Build the transforms for an axis of ``size`` cells."""
         count = -(-size // (TILE if channels <= WIDE else WIDE_TILE))
         cells = -(-size // count)

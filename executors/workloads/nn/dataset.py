@@ -90,7 +90,7 @@ class Window:
         size = min(size, rows)
         batches = rows // size
         epoch, batch_index = divmod(step, batches)
-        index = _order(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
+        index = _epoch_order(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
         observation, policy, score = (tensor[index] for tensor in self.training)
         symmetry_count = len(self.symmetries) + 1
         symmetry_ids = torch.randint(symmetry_count, (size,), generator=_generator(seed, 2 * step + 1))
@@ -110,7 +110,7 @@ class Window:
 
 
 @lru_cache(maxsize=1)
-def _order(rows: int, seed: int, epoch: int) -> Tensor:
+def _epoch_order(rows: int, seed: int, epoch: int) -> Tensor:
     """Return an epoch's shuffled row order, cached because shuffling can take longer than a training step."""
     return torch.randperm(rows, generator=_generator(seed, 2 * epoch))
 

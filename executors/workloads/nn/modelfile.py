@@ -26,7 +26,7 @@ POLICY_MAPS, SCORE_MAPS, SCORE_HIDDEN = 16, 16, 32
 LANDING = 1  # Observation code of the cell where the column's next disc lands.
 DISCS = 2  # Observation codes from this value up are discs. The disc count determines whose turn it is.
 MAX_MODEL_BYTES = 1 << 30
-_NUMBERS = {"FloatStorage": np.float32, "LongStorage": np.int64}
+_STORAGE_DTYPES = {"FloatStorage": np.float32, "LongStorage": np.int64}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ def read(path: Path, config: str) -> Model:
     file_bytes = read_bounded(path, MAX_MODEL_BYTES, "model")
     try:
         with zipfile.ZipFile(io.BytesIO(file_bytes)) as archive:
-            content = _PlainReader(archive).load()
+            content = _RestrictedUnpickler(archive).load()
     except (
         *(zipfile.BadZipFile, zlib.error, NotImplementedError, pickle.UnpicklingError, EOFError, OSError),
         *(ValueError, KeyError, TypeError, AttributeError, IndexError, RuntimeError, StopIteration),
@@ -74,7 +74,7 @@ def read(path: Path, config: str) -> Model:
         raise WorkloadError(f"The file {path} is not a model in the built-in format.") from error
     if not isinstance(content, dict):
         raise WorkloadError(f"The file {path} is not a model in the built-in format.")
-    spec, steps = _spec(path, content)
+    spec, steps = _parse_spec(path, content)
     if spec.config != config:
         raise WorkloadError(f"The model {path} is for config {spec.config}, not {config}; use a model for {config}.")
     weights = content.get("weights")
@@ -85,7 +85,7 @@ def read(path: Path, config: str) -> Model:
     return Model(spec, steps, weights)
 
 
-class _PlainReader(pickle.Unpickler):
+class _RestrictedUnpickler(pickle.Unpickler):
     """An unpickler that builds only plain values and numeric arrays, and rejects any other object."""
 
     def __init__(self, archive: zipfile.ZipFile) -> None:
@@ -103,9 +103,9 @@ class _PlainReader(pickle.Unpickler):
             case "collections", "OrderedDict":
                 return OrderedDict
             case "torch._utils", "_rebuild_tensor_v2":
-                return _tensor
-            case "torch", _ if name in _NUMBERS:
-                return np.dtype(_NUMBERS[name])
+                return _rebuild_tensor
+            case "torch", _ if name in _STORAGE_DTYPES:
+                return np.dtype(_STORAGE_DTYPES[name])
         raise pickle.UnpicklingError(f"{module}.{name} is not allowed in a model file")
 
     def persistent_load(self, identity: Any) -> Array:
@@ -113,7 +113,7 @@ class _PlainReader(pickle.Unpickler):
         return np.frombuffer(self._archive.read(f"{self._folder}data/{name}"), dtype.newbyteorder("<"))
 
 
-def _tensor(storage: Array, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], *_: Any) -> Array:
+def _rebuild_tensor(storage: Array, offset: int, shape: tuple[int, ...], strides: tuple[int, ...], *_: Any) -> Array:
     """Copy a tensor out of its storage array. numpy checks that the offset and strides stay within bounds."""
     if math.prod(shape) > len(storage):
         raise pickle.UnpicklingError("a tensor is larger than its storage")
@@ -123,7 +123,7 @@ def _tensor(storage: Array, offset: int, shape: tuple[int, ...], strides: tuple[
     ).copy()
 
 
-def _spec(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
+def _parse_spec(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
     if content.get("format") != FORMAT:
         raise WorkloadError(
             f"The model {path} has format {content.get('format')!r}, but this release supports only format {FORMAT}."

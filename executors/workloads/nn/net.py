@@ -135,7 +135,7 @@ class Net(nn.Module):
         features = self.blocks(functional.relu(features, inplace=True))
         maps = functional.relu(self.policy_maps(features))
         logits = self.policy(torch.cat([maps.sum(2), maps.amax(2)], 1))[:, 0]
-        hidden = functional.relu(self.score_hidden(_pooled(self.score_maps(features))))
+        hidden = functional.relu(self.score_hidden(_pool(self.score_maps(features))))
         return logits, functional.log_softmax(self.score(hidden), 1)
 
     def kernels(self) -> list[Tensor]:
@@ -143,13 +143,13 @@ class Net(nn.Module):
         return [layer.convolution.weight for layer in self.blocks.modules() if isinstance(layer, Convolution)]
 
 
-def _pooled(maps: Tensor) -> Tensor:
+def _pool(maps: Tensor) -> Tensor:
     """Apply ReLU and return the mean and maximum of each feature map over the board."""
     maps = functional.relu(maps).flatten(2)
     return torch.cat([maps.mean(2), maps.amax(2)], 1)
 
 
-def _features(net: Net, observation: Tensor) -> Tensor:
+def _score_head_inputs(net: Net, observation: Tensor) -> Tensor:
     """Return the input features of the score head for the given observations."""
     captured: list[Tensor] = []
     handle = net.score_maps.register_forward_hook(lambda layer, inputs, output: captured.append(inputs[0]))
@@ -158,14 +158,14 @@ def _features(net: Net, observation: Tensor) -> Tensor:
     return captured[0]
 
 
-def _dead(active: Tensor) -> Tensor:
+def _dead_mask(active: Tensor) -> Tensor:
     """Return a mask, bool [units], of the units that are almost never active. The input is bool [positions, units]."""
     return active.float().mean(0) < ALIVE
 
 
 def dead_units(net: Net, observation: Tensor) -> Tensor:
     """Return a mask, bool [SCORE_HIDDEN], of the score head's hidden units that are dead on these observations."""
-    return _dead(net.score_hidden(_pooled(net.score_maps(_features(net, observation)))) > 0)
+    return _dead_mask(net.score_hidden(_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
 
 
 @torch.no_grad()
@@ -177,19 +177,19 @@ def revive(net: Net, observation: Tensor, seed: int) -> None:
     change.
     """
     generator = torch.Generator().manual_seed(seed)
-    features = _features(net, observation)
-    dead = _dead((net.score_maps(features) > 0).flatten(2).any(2))
+    features = _score_head_inputs(net, observation)
+    dead = _dead_mask((net.score_maps(features) > 0).flatten(2).any(2))
     if bool(dead.any()):
-        _restart(net.score_maps, features.movedim(1, -1).flatten(0, -2), dead, generator)
+        _reinitialize_units(net.score_maps, features.movedim(1, -1).flatten(0, -2), dead, generator)
         net.score_hidden.weight[:, dead.repeat(2)] = 0
-    pooled = _pooled(net.score_maps(features))
-    dead = _dead(net.score_hidden(pooled) > 0)
+    pooled = _pool(net.score_maps(features))
+    dead = _dead_mask(net.score_hidden(pooled) > 0)
     if bool(dead.any()):
-        _restart(net.score_hidden, pooled, dead, generator)
+        _reinitialize_units(net.score_hidden, pooled, dead, generator)
         net.score.weight[:, dead] = 0
 
 
-def _restart(layer: nn.Conv2d | nn.Linear, inputs: Tensor, dead: Tensor, generator: torch.Generator) -> None:
+def _reinitialize_units(layer: nn.Conv2d | nn.Linear, inputs: Tensor, dead: Tensor, generator: torch.Generator) -> None:
     """Reinitialize a layer's dead units so that each is positive for half of the ``inputs`` [rows, features].
 
     The weights are as small as those of a new network, because a head that starts with large weights overfits.

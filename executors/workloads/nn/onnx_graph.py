@@ -16,7 +16,7 @@ IR_VERSION, OPERATORS = 9, 18
 _VARINT, _BYTES = 0, 2
 _INT, _INTS = 2, 7  # AttributeProto.AttributeType
 FLOAT32, INT64 = 1, 7  # TensorProto.DataType
-_NUMBERS = {"float32": FLOAT32, "int64": INT64}
+_DATA_TYPES = {"float32": FLOAT32, "int64": INT64}
 
 Value = int | str | bytes
 #: A tensor shape: the size of each axis, or a name for an axis of variable size.
@@ -35,7 +35,7 @@ class Graph:
         name = f"constant{len(self._constants)}"
         array = np.ascontiguousarray(value)
         sizes = [(1, size) for size in array.shape]
-        self._constants.append(_message(*sizes, (2, _NUMBERS[array.dtype.name]), (8, name), (9, array.tobytes())))
+        self._constants.append(_message(*sizes, (2, _DATA_TYPES[array.dtype.name]), (8, name), (9, array.tobytes())))
         return name
 
     def add(self, operator: str, *inputs: str | Array, result: str = "", **attributes: int | Sequence[int]) -> str:
@@ -69,7 +69,7 @@ class Graph:
             *((1, node) for node in self._nodes),
             (2, "graph"),
             *((5, constant) for constant in self._constants),
-            *((11, _value_info(name, _NUMBERS[kind], shapes.get(name))) for name, kind in inputs.items()),
+            *((11, _value_info(name, _DATA_TYPES[kind], shapes.get(name))) for name, kind in inputs.items()),
             *(
                 (12, _value_info(name, FLOAT32, shapes[name]) if name in shapes else _message((1, name)))
                 for name in outputs

@@ -119,15 +119,15 @@ class Muon:
 
 def levelled(gradient: Tensor) -> Tensor:
     """Approximately orthogonalize a gradient, viewed as an [outputs, inputs] matrix, and scale it to unit norm."""
-    matrix = _unit(gradient.flatten(1))
+    matrix = _normalize(gradient.flatten(1))
     linear, cubic, quintic = TO_ONE
     for _ in range(TIMES):
         square = matrix @ matrix.T
         matrix = linear * matrix + (cubic * square + quintic * square @ square) @ matrix
-    return _unit(matrix).view_as(gradient)
+    return _normalize(matrix).view_as(gradient)
 
 
-def _unit(matrix: Tensor) -> Tensor:
+def _normalize(matrix: Tensor) -> Tensor:
     # EPSILON prevents division by zero, since an untrained network initially has zero gradients.
     normalized: Tensor = matrix / (torch.linalg.vector_norm(matrix) + EPSILON)
     return normalized

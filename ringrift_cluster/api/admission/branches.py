@@ -9,15 +9,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from executors.text.suggestions import known_names
 from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.reads import unknown_config
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
-from ringrift_cluster.controllers.experiments.population_rules import first_values, varied_setting
+from ringrift_cluster.controllers.experiments.population_rules import initial_values, varied_setting
 from ringrift_cluster.protocol import setting_fields
-from ringrift_cluster.protocol.branches import LEAST_GPU_HOURS, BranchStart, PopulationStart
+from ringrift_cluster.protocol.branches import MIN_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
@@ -25,33 +25,33 @@ from statemachine.commands.branches import BranchSpec
 from statemachine.commands.populations import StartPopulation
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.branches import makes_other_models, settings_of
+from statemachine.settings.branches import changes_architecture, settings_of
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
 CONTROL = "control"
 
 
-def specs_of(state: State, body: BranchStart) -> tuple[BranchSpec, ...]:
+def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...]:
     """Return the specs of an experiment's runs and of its control runs. Raises Problem if the request is invalid."""
-    config = _config_of(state, body.parent)
+    config = _parent_config(state, body.parent)
     if not body.changes and not body.version:
         raise Problem(Code.INVALID, "a branch must differ from its parent; specify a field and its value, or a version")
-    if 0 < body.gpu_hours < LEAST_GPU_HOURS:
-        text = f"gpu_hours must be at least {LEAST_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
+    if 0 < body.gpu_hours < MIN_GPU_HOURS:
+        text = f"gpu_hours must be at least {MIN_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
-    changes = _changes(state, config, body)
+    changes = _validate_changes(state, config, body)
     text, is_new = state.settings[f"config/{body.parent}"].value, f"{body.parent}.{body.name}" not in state.branches
     if is_new and not body.version and settings_of(body.parent, text, changes) == settings_of(body.parent, text, {}):
         raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
-    from_scratch = makes_other_models(changes)
-    names = [*_names(body.name, body.runs)]
-    controls = _names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
+    from_scratch = changes_architecture(changes)
+    names = [*_run_names(body.name, body.runs)]
+    controls = _run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
     _check_length(body, (*names, *controls))
     if not from_scratch and not queries.champion(state, body.parent):
         text = f"{body.parent} has no champion to branch from yet; wait until `ringrift-node models` shows one"
         raise Problem(Code.CONFLICT, text)
-    version = _version(state, config, body.version) if body.version else ""
+    version = _resolve_version(state, config, body.version) if body.version else ""
     machine_ms = round(body.gpu_hours * HOUR_MS)
     # If the branch is enabled while its parent is disabled, the control runs must be enabled too.
     control_changes = {path: text for path, text in changes.items() if path == "enabled"}
@@ -65,7 +65,7 @@ def specs_of(state: State, body: BranchStart) -> tuple[BranchSpec, ...]:
     )
 
 
-def _config_of(state: State, parent: str) -> GameConfig:
+def _parent_config(state: State, parent: str) -> GameConfig:
     config = state.config(parent)
     if (branch := state.branches.get(parent)) is not None:
         raise Problem(
@@ -84,19 +84,19 @@ def _check_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> 
         raise Problem(Code.INVALID, f"the name {body.name!r} is too long; the maximum length is {max(name_limit, 0)}")
 
 
-def population_of(state: State, body: PopulationStart) -> StartPopulation:
+def build_population_command(state: State, body: PopulationStart) -> StartPopulation:
     """Return the command that starts a population, with the members' initial values spread across the ranges.
 
     Raises Problem if the request is invalid.
     """
-    config = _config_of(state, body.parent)
-    if makes_other_models(body.vary):
+    config = _parent_config(state, body.parent)
+    if changes_architecture(body.vary):
         raise Problem(
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
         )
     names = [f"{body.name}-{number}" for number in range(1, body.size + 1)]
     _check_length(body, names)
-    seed = seed_of(f"{body.parent}.{body.name}")
+    seed = seed_for_work(f"{body.parent}.{body.name}")
     rng = Random(seed)
     values: dict[str, tuple[str, ...]] = {}
     for path, text in body.vary.items():
@@ -105,31 +105,37 @@ def population_of(state: State, body: PopulationStart) -> StartPopulation:
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
         for bound in dimension.choices or (dimension.low, dimension.high):
-            _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound}))
-        values[path] = first_values(dimension, body.size, rng)
+            _validate_changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound}))
+        values[path] = initial_values(dimension, body.size, rng)
     members = []
     for number, name in enumerate(names):
         member_values = {path: path_values[number] for path, path_values in values.items()}
-        changes = _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes=member_values))
+        changes = _validate_changes(
+            state, config, BranchStart(parent=body.parent, name=body.name, changes=member_values)
+        )
         key = f"{body.parent}.{name}"
         members.append(BranchSpec(key, body.parent, body.name, changes, shares_games=True))
     return StartPopulation(tuple(members), body.vary, round(body.gpu_hours * HOUR_MS), seed)
 
 
-def _names(name: str, runs: int) -> list[str]:
+def _run_names(name: str, runs: int) -> list[str]:
     return [name, *(f"{name}-{number}" for number in range(2, runs + 1))]
 
 
-def _changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
+def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
     """Validate the requested changes and return them in their stored form: JSON values keyed by field path."""
     name = f"config/{body.parent}"
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
     changes = {}
     for path, requested_value in body.changes.items():
         template = (
-            state.template(template_name) if (template_name := setting_fields.template_asked(path, value)) else None
+            state.template(template_name)
+            if (template_name := setting_fields.template_for_new_parameter(path, value))
+            else None
         )
-        if template is not None and (error_message := setting_fields.unread(path, template_name, template)):
+        if template is not None and (
+            error_message := setting_fields.unused_parameter_error(path, template_name, template)
+        ):
             raise Problem(Code.INVALID, error_message)
         try:
             new_value = setting_fields.change_field(name, value, path, requested_value)
@@ -156,7 +162,7 @@ def _changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, s
     return changes
 
 
-def _version(state: State, config: GameConfig, word: str) -> str:
+def _resolve_version(state: State, config: GameConfig, word: str) -> str:
     """Resolve `word` to the digest of a code version of one of the projects that the config's stages use."""
     templates = (state.template(stage.template) for stage in config.stages.values())
     projects = {template.project for template in templates if template is not None and template.project}

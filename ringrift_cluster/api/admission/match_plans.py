@@ -12,8 +12,8 @@ from msgspec import Struct
 from executors.text.suggestions import nearest, similar
 from ringrift_cluster.api.admission.players import Roster
 from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.reads import page_of, read_state
-from ringrift_cluster.api.writes import commit, commit_signed, id_of
+from ringrift_cluster.api.reads import paginate, read_state
+from ringrift_cluster.api.writes import commit, commit_signed, new_resource_id
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
@@ -21,7 +21,7 @@ from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import Meeting, Results
 from statemachine.evaluation.plans import TESTS
-from statemachine.evaluation.progress import next_meetings, results_of
+from statemachine.evaluation.progress import next_meetings, plan_results
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State
@@ -45,7 +45,7 @@ async def start_plan(
     call: Call, body: NewPlan, name: str | None, words: Sequence[str], form: Format, games: int, **more: int
 ) -> tuple[StartPlan, Outcome]:
     """Start a match plan for the players named in `words`. `more` holds additional fields of the StartPlan command."""
-    plan = id_of(call, name, "plan")
+    plan = new_resource_id(call, name, "plan")
     if len(words) > MAX_PLAYERS:
         raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
@@ -97,7 +97,7 @@ def page_of_tests(
     def wanted(row: T) -> bool:
         return query.config in ("", row.spec.config) and query.status in ("", row.status) and keep(row)
 
-    return page_of(rows, query, wanted)
+    return paginate(rows, query, wanted)
 
 
 def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
@@ -107,11 +107,13 @@ def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list
 
 async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) -> PlanRows:
     """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
-    (plan_rows,) = await read_state(call, lambda state: played(state, [find_plan(state, name, tests=tests)]), view)
+    (plan_rows,) = await read_state(
+        call, lambda state: snapshot_plans(state, [find_plan(state, name, tests=tests)]), view
+    )
     return plan_rows
 
 
-def played(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
+def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
     """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
     rosters: dict[str, Roster] = {}
     plan_rows = []
@@ -120,7 +122,7 @@ def played(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
         if key not in rosters:
             rosters[key] = Roster(state, key)
         names = rosters[key].short_names(plan.spec.players)
-        plan_rows.append(PlanRows(plan, dict(results_of(state, plan.spec.plan)), names))
+        plan_rows.append(PlanRows(plan, dict(plan_results(state, plan.spec.plan)), names))
     return plan_rows
 
 
@@ -130,9 +132,9 @@ async def record_games(
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
     def ask(state: State) -> tuple[PlanRows, str, str, bool]:
-        (plan_rows,) = played(state, [find_plan(state, name, tests=tests)])
+        (plan_rows,) = snapshot_plans(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
-        a, b = (_player(names, word) for word in words)
+        a, b = (_resolve_player(names, word) for word in words)
         return plan_rows, a, b, body.game_id in state.matches
 
     plan_rows, a, b, is_retry = await read_state(call, ask)
@@ -151,12 +153,13 @@ async def record_games(
             wanted = f"open match {match}".rstrip()
             raise Problem(
                 Code.CONFLICT,
-                f"{name!r} has no {wanted} between these two players{_open_now(open_matches, plan_rows.names)}",
+                f"{name!r} has no {wanted} between these two "
+                f"players{_describe_open_matches(open_matches, plan_rows.names)}",
             )
     return await commit(call, RecordMeeting(body.game_id, name, meeting or "ended", result, body.worker_id))
 
 
-def _player(names: dict[str, str], word: str) -> str:
+def _resolve_player(names: dict[str, str], word: str) -> str:
     """Resolve `word` to a player of the plan. It may be a full name, a short name or a unique prefix of a full name."""
     if word in names:
         return word
@@ -170,7 +173,7 @@ def _player(names: dict[str, str], word: str) -> str:
     return matches[0]
 
 
-def _open_now(meetings: list[Meeting], names: dict[str, str]) -> str:
+def _describe_open_matches(meetings: list[Meeting], names: dict[str, str]) -> str:
     summary = ", ".join(
         f"{meeting.name}: {names[meeting.a or '']} {names[meeting.b or '']}" for meeting in meetings[:4]
     )
@@ -197,7 +200,7 @@ async def cancel_plan(call: Call, name: str, reason: str, *, tests: bool) -> Out
     return await commit_signed(call, EndPlan(name, PlanStatus.CANCELLED, reason or "cancelled"))
 
 
-def read_format(text: str) -> Format:
+def parse_format(text: str) -> Format:
     """Parse a tournament format, accepting variants such as `Round_Robin` or `single`. Raises Problem if invalid."""
     letters = "".join(char for char in text.lower() if char.isalpha())
     matches = [

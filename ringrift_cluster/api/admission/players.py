@@ -17,8 +17,8 @@ from functools import cached_property
 from itertools import islice
 
 from executors.engines import version_players
-from executors.engines.names import BASELINES, read_engine
-from executors.engines.version_players import version_of
+from executors.engines.names import BASELINES, parse_engine
+from executors.engines.version_players import version_prefix
 from executors.text.suggestions import similar
 from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.reads import unknown_config
@@ -36,7 +36,9 @@ from statemachine.work.project_versions import selected_for
 #: Minimum length of a sha256 prefix that identifies a model.
 MIN_DIGITS = 6
 CHAMPION = "champion"
-MODEL = f"Specify a model as champion, a generation such as g12, or at least {MIN_DIGITS} leading digits of its sha256"
+MODEL_NAME_HINT = (
+    f"Specify a model as champion, a generation such as g12, or at least {MIN_DIGITS} leading digits of its sha256"
+)
 GENERATION = re.compile(r"g([0-9]{1,9})")
 _GENERATIONS = re.compile(r"g([0-9]{1,9})-g([0-9]{1,9})((?:@.*)?)")
 #: Number of recent models that are considered as suggestions for an unknown name.
@@ -75,9 +77,9 @@ class Roster:
             if not generations:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no stored model in the generation range {word!r}")
             players += [self._find(f"g{n}{span[3]}") for n in generations]
-        return self._by_versions(players) if any(map(version_of, players)) else players
+        return self._assign_code_versions(players) if any(map(version_prefix, players)) else players
 
-    def _by_versions(self, players: list[str]) -> list[str]:
+    def _assign_code_versions(self, players: list[str]) -> list[str]:
         """Assign the current code version to each model that uses the default engine.
 
         Raises Problem if a player is a baseline or uses another engine.
@@ -86,13 +88,13 @@ class Roster:
         versioned_players = []
         for player in players:
             digest, engine = model_of(player), player.partition("@")[2]
-            if not digest or (engine != default_engine and not version_of(player)):
+            if not digest or (engine != default_engine and not version_prefix(player)):
                 text = "if one player specifies a code version, every player must be a model played by a code version"
                 raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
-            versioned_players.append(player if version_of(player) else self._by_version(digest, ""))
+            versioned_players.append(player if version_prefix(player) else self._player_for_version(digest, ""))
         return versioned_players
 
-    def _by_version(self, digest: str, word: str) -> str:
+    def _player_for_version(self, digest: str, word: str) -> str:
         """Return the full name of a model played by code version `word`, or by the current version if `word` is empty.
 
         Raises Problem if the config has no such version.
@@ -109,7 +111,7 @@ class Roster:
     def find(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
         player = self._find(word)
-        if version_of(player):
+        if version_prefix(player):
             text = "compare code versions with `abtest start` or in a tournament"
             raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
         return player
@@ -120,7 +122,7 @@ class Roster:
         template = self._state.template(gate.stage.template)
         built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
         name, at, engine = word.strip().partition("@")
-        digest = self.find_model(name) or self._of_another_line(name)
+        digest = self.find_model(name) or self._find_related_model(name)
         if not digest:
             known_baseline = name in BASELINES if built_in else bool(name) and is_name(name)
             if not known_baseline or _looks_like_a_model(name):
@@ -133,10 +135,10 @@ class Roster:
                 Code.CONFLICT, f"the model file of {name!r} ({digest[:12]}) was removed; upload it again first"
             )
         if engine.startswith(version_players.ENGINE):
-            return self._by_version(digest, engine.removeprefix(version_players.ENGINE))
+            return self._player_for_version(digest, engine.removeprefix(version_players.ENGINE))
         if engine and built_in:
             try:
-                read_engine(engine)
+                parse_engine(engine)
             except ValueError as error:
                 raise Problem(Code.INVALID, f"player {word!r}: {error}") from None
         return f"{digest}@{engine or gate.harness}"
@@ -151,7 +153,10 @@ class Roster:
                 self.config()
             if name == CHAMPION:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; run `models` to list its models")
-            raise Problem(Code.NOT_FOUND, f"unknown model {name!r} for {self._key}; {self._near(name)}. {MODEL}")
+            raise Problem(
+                Code.NOT_FOUND,
+                f"unknown model {name!r} for {self._key}; {self._suggest_names(name)}. {MODEL_NAME_HINT}",
+            )
         return digest
 
     def config(self) -> GameConfig:
@@ -179,7 +184,7 @@ class Roster:
             raise Problem(Code.CONFLICT, text)
         return matches[0] if matches else ""
 
-    def _of_another_line(self, name: str) -> str:
+    def _find_related_model(self, name: str) -> str:
         """Return the sha256 of a model of a related config (the parent or another branch), or an empty string.
 
         `name` is either a sha256 prefix or the name of a related config, which refers to that config's champion.
@@ -212,7 +217,7 @@ class Roster:
     def _sorted(self) -> list[str]:
         return sorted(self._digests)
 
-    def _near(self, name: str, others: Iterable[str] = ()) -> str:
+    def _suggest_names(self, name: str, others: Iterable[str] = ()) -> str:
         names = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
         names += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
         names += [*self._branches, *([CHAMPION] if queries.champion(self._state, self._key) else []), *others]
@@ -228,7 +233,8 @@ class Roster:
             else "or a baseline that the evaluation command supports"
         )
         return (
-            f"unknown player {name!r} for {self._key}; {self._near(name, BASELINES)}. Specify a player as champion, a "
+            f"unknown player {name!r} for {self._key}; {self._suggest_names(name, BASELINES)}. Specify a player "
+            "as champion, a "
             f"generation such as g12, at least {MIN_DIGITS} leading digits of a model's sha256, {baseline_hint}"
         )
 
@@ -241,13 +247,16 @@ class Roster:
                 generations[digest] = f"{branch}/g{self._state.models[digest].generation}"
         names: dict[str, str] = {}
         for player in players:
-            digest, engine = model_of(player), self._called(player.partition("@")[2], version_of(player))
+            digest, engine = (
+                model_of(player),
+                self._engine_display_name(player.partition("@")[2], version_prefix(player)),
+            )
             name = generations.get(digest, digest[:12]) or player
             names[player] = name if engine in ("", default_engine) else f"{name}@{engine}"
         name_counts = Counter(names.values())
         return {player: name if name_counts[name] == 1 else player for player, name in names.items()}
 
-    def _called(self, engine: str, version: str) -> str:
+    def _engine_display_name(self, engine: str, version: str) -> str:
         """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
         all_versions = (candidate for project in self._state.projects().values() for candidate in project.versions)
         project_version = (
@@ -262,7 +271,7 @@ class Roster:
         )
 
 
-def named_model(state: State, word: str, config: str = "") -> str:
+def resolve_model(state: State, word: str, config: str = "") -> str:
     """Return the sha256 of a named model. If `config` is empty, the name must be unique across all configs.
 
     Raises Problem if the name is unknown or ambiguous.
@@ -282,7 +291,9 @@ def named_model(state: State, word: str, config: str = "") -> str:
         )
         raise Problem(Code.CONFLICT, text)
     if not matches:
-        raise Problem(Code.NOT_FOUND, f"unknown model {word!r}; run `ringrift-node models` to list the models. {MODEL}")
+        raise Problem(
+            Code.NOT_FOUND, f"unknown model {word!r}; run `ringrift-node models` to list the models. {MODEL_NAME_HINT}"
+        )
     return matches.popitem()[1]
 
 

@@ -43,8 +43,10 @@ def key_problem(state: State, name: str, value: Struct) -> str:
     name and is not already used by the cluster or the stored setting.
     """
     setting = state.settings.get(name)
-    stored = {field: keys for field, keys, _ in _maps(settings_codec.decode(name, setting.value))} if setting else {}
-    for field, keys, built_in in _maps(value):
+    stored = (
+        {field: keys for field, keys, _ in _keyed_fields(settings_codec.decode(name, setting.value))} if setting else {}
+    )
+    for field, keys, built_in in _keyed_fields(value):
         for key in keys:
             intended = next(
                 (
@@ -62,7 +64,7 @@ def key_problem(state: State, name: str, value: Struct) -> str:
     return ""
 
 
-def _maps(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
+def _keyed_fields(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
     """Yield each field of a setting that is keyed by work type or file kind, with its value and the built-in keys."""
     if isinstance(value, st.Timing):
         yield "lease_ms", value.lease_ms, WORK_TYPES

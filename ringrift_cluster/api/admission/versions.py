@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from executors.engines.version_players import version_of
+from executors.engines.version_players import version_prefix
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.schema.plans import PlanStatus
@@ -24,11 +24,13 @@ def find(state: State, word: str, project: str = "") -> tuple[str, ProjectVersio
         matches = [
             (name, version)
             for name, versions in searched_projects.items()
-            if (version := _beside(versions, digits)) is not None
+            if (version := _newest_or_previous(versions, digits)) is not None
         ]
     else:
         matches = [
-            (name, version) for name, versions in searched_projects.items() for version in _called(versions, digits)
+            (name, version)
+            for name, versions in searched_projects.items()
+            for version in _match_prefix(versions, digits)
         ]
     if not matches and digits == PREVIOUS:
         raise Problem(Code.NOT_FOUND, "the version list has no previous version; select a version by its commit")
@@ -47,12 +49,12 @@ def find(state: State, word: str, project: str = "") -> tuple[str, ProjectVersio
     return matches[0]
 
 
-def _beside(versions: ProjectVersions, word: str) -> ProjectVersion | None:
+def _newest_or_previous(versions: ProjectVersions, word: str) -> ProjectVersion | None:
     """Return the newest version if `word` is `newest`, and the previously selected version otherwise."""
     return versions.versions[-1] if word == NEWEST else versions.find(versions.before)
 
 
-def _called(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
+def _match_prefix(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
     """Return the versions whose digest or commit starts with `digits`.
 
     A commit refers to its clean version, unless only versions with uncommitted changes were uploaded.
@@ -65,15 +67,15 @@ def _called(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
     return list(dict.fromkeys([*by_digest, *(clean or modified)]))
 
 
-def needed(state: State) -> set[str]:
+def required_versions(state: State) -> set[str]:
     """Return the digests of the versions that must stay listed: in use, or in a running tournament or A/B test."""
     plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
-    playing_prefixes = tuple(filter(None, (version_of(player) for players in plans for player in players)))
+    playing_prefixes = tuple(filter(None, (version_prefix(player) for players in plans for player in players)))
     digests = (version.digest for project in state.projects().values() for version in project.versions)
     return in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
 
 
-def problem_with(state: State, name: str, new: ProjectVersions) -> str:
+def version_list_error(state: State, name: str, new: ProjectVersions) -> str:
     """Return why the project's version list cannot be changed to `new`, or an empty string if it can."""
     file = state.artifacts.get(new.selected)
     if file is None or file.kind != PROJECT:
@@ -84,7 +86,7 @@ def problem_with(state: State, name: str, new: ProjectVersions) -> str:
         if old is not None
         else set()
     )
-    if still_needed := sorted(removed & needed(state)):
+    if still_needed := sorted(removed & required_versions(state)):
         reason = "a job is running it, it is playing a match, or it trained a pinned model"
         return f"cannot remove version {still_needed[0][:12]} from the list while {reason}"
     return ""

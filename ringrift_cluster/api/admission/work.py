@@ -13,7 +13,7 @@ from executors.text.suggestions import known_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults
-from ringrift_cluster.controllers.work_items import taking
+from ringrift_cluster.controllers.work_items import with_upstream_inputs
 from ringrift_cluster.protocol.base import View, as_text
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork
@@ -24,26 +24,26 @@ from statemachine.state import State
 from statemachine.types import Input, Take
 
 #: Maximum number of parameters that one note mentions.
-MOST_NAMED = 8
+MAX_NOTED_PARAMS = 8
 
 
 class _Shape(Struct):
     items: Raw | UnsetType = UNSET
 
 
-_one = msgspec.json.Decoder(NewWork).decode
-_list = msgspec.json.Decoder(list[NewWork]).decode
-_object = msgspec.json.Decoder(NewItems).decode
-_shape = msgspec.json.Decoder(_Shape).decode
+_decode_item = msgspec.json.Decoder(NewWork).decode
+_decode_list = msgspec.json.Decoder(list[NewWork]).decode
+_decode_wrapped = msgspec.json.Decoder(NewItems).decode
+_decode_shape = msgspec.json.Decoder(_Shape).decode
 
 
 def decode_items(raw: bytes) -> NewWork | list[NewWork]:
     """Decode a single work item, a list of items, or an object of the form {"items": [...]}."""
     if raw.lstrip()[:1] == b"[":
-        return _list(raw)
-    if b'"items"' in raw and _shape(raw).items is not UNSET:
-        return _object(raw).items
-    return _one(raw)
+        return _decode_list(raw)
+    if b'"items"' in raw and _decode_shape(raw).items is not UNSET:
+        return _decode_wrapped(raw).items
+    return _decode_item(raw)
 
 
 def decode_selfplay(raw: bytes) -> NewWork:
@@ -96,19 +96,19 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         unique=item.unique,
         at_ms=at_ms,
     )
-    return taking(command, *takes) if takes else command
+    return with_upstream_inputs(command, *takes) if takes else command
 
 
-def completed(state: State | None, command: AddWork) -> AddWork:
+def with_config_defaults(state: State | None, command: AddWork) -> AddWork:
     """Fill in the template, parameters, resource needs and model that the item omits from its game config."""
     return command if state is None else work_defaults.complete(state, command)
 
 
-def in_order(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
+def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
     """Sort new items so that each follows its dependencies. Return their indexes and the rejection reasons by index.
 
-    The rejected items are those in `misfits`, those that depend on a rejected item, and those blocked by a dependency
-    cycle.
+    The rejected items are those in `template_errors`, those that depend on a rejected item, and those blocked by a
+    dependency cycle.
     """
     if not any(command.depends_on for command in commands):
         return [n for n in range(len(commands)) if n not in misfits], dict(misfits)
@@ -138,20 +138,20 @@ def in_order(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[l
     return [n for n in order if n not in rejections], rejections
 
 
-async def misfits(call: Call, commands: Sequence[AddWork]) -> dict[int, str]:
+async def template_errors(call: Call, commands: Sequence[AddWork]) -> dict[int, str]:
     """Validate new items against their templates, and return the error messages by item index."""
     state = call.services.replica.live_state()
-    if state is None or not any(misfit(state, command) for command in commands):
+    if state is None or not any(template_error(state, command) for command in commands):
         return {}
 
     def ask(state: State) -> dict[int, str]:
-        return {n: text for n, command in enumerate(commands) if (text := misfit(state, command))}
+        return {n: text for n, command in enumerate(commands) if (text := template_error(state, command))}
 
     # Check again with a linearizable read, because this node may not have applied a recent template change yet.
     return await read_state(call, ask, View(consistency=Consistency.LINEARIZABLE))
 
 
-def misfit(state: State, command: AddWork) -> str:
+def template_error(state: State, command: AddWork) -> str:
     """Return an error message if the item lacks what its template requires or uses an unsupported engine.
 
     Return an empty string if the item is valid.
@@ -162,7 +162,7 @@ def misfit(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{name} does not exist{known_names(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.parameters(template)))
-    missing = templates.missing(template, command, work_defaults.inputs_of(command))
+    missing = templates.missing_placeholders(template, command, work_defaults.input_names(command))
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
         return f"template {name!r} requires a model, but {command.config} has none yet; {advice}"
@@ -172,16 +172,16 @@ def misfit(state: State, command: AddWork) -> str:
             f"template {name!r} requires {placeholders}, which the item does not provide; "
             f"template parameters: {parameter_names}"
         )
-    return work_defaults.unplayed(state, name, command.params)
+    return work_defaults.unsupported_engine_reason(state, name, command.params)
 
 
-class Notes:
+class ItemNotes:
     """Builds warnings about the accepted items of one request. Results are cached, since most items share theirs."""
 
     def __init__(self, state: State | None, commands: Sequence[AddWork]) -> None:
         self._state = state
         self._added = {command.work for command in commands}
-        self._said: dict[tuple[str, str, str, tuple[str, ...]], str] = {}
+        self._note_cache: dict[tuple[str, str, str, tuple[str, ...]], str] = {}
 
     def on(self, command: AddWork) -> str:
         """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
@@ -189,9 +189,9 @@ class Notes:
             return ""
         missing = self._missing(self._state, command) if command.depends_on else []
         cache_key = command.work_type, command.template, command.config, (*command.params, *missing)
-        if cache_key not in self._said:
-            self._said[cache_key] = self._note(self._state, command, missing)
-        return self._said[cache_key]
+        if cache_key not in self._note_cache:
+            self._note_cache[cache_key] = self._note(self._state, command, missing)
+        return self._note_cache[cache_key]
 
     def _missing(self, state: State, command: AddWork) -> list[str]:
         return [name for name in command.depends_on if name not in state.work and name not in self._added]
@@ -200,16 +200,16 @@ class Notes:
         # At feature level 3, an item with a missing dependency would have been rejected.
         notes = [f"the item depends on {name!r}, which does not exist" for name in missing[:1]]
         if not command.template:
-            notes.append(work_defaults.left_to_workers(state, command))
+            notes.append(work_defaults.external_worker_note(state, command))
         template = state.template(command.template)
         if template is not None:
             names = templates.parameters(template)
             # A job can also read parameters from its spec.json, so an unused parameter is not necessarily a mistake.
             for name in [parameter for parameter in command.params if parameter not in names.union(templates.BUILT_IN)][
-                :MOST_NAMED
+                :MAX_NOTED_PARAMS
             ]:
                 suggestions = known_names(name, sorted(names))
                 notes.append(
                     f"template {command.template!r} does not use {name}, so it is passed only in spec.json{suggestions}"
                 )
-        return "; ".join([*notes, *work_defaults.unknown_words(state, command)])
+        return "; ".join([*notes, *work_defaults.typo_warnings(state, command)])

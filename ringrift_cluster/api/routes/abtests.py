@@ -8,9 +8,9 @@ from ringrift_cluster.api.admission.match_plans import (
     PlanRows,
     cancel_plan,
     page_of_plans,
-    played,
     read_plan,
     record_games,
+    snapshot_plans,
     start_plan,
 )
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
@@ -19,7 +19,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.match_plans import PlanFilter
-from statemachine.evaluation.abtests import difference, sample_of_test
+from statemachine.evaluation.abtests import difference, first_player_sample
 from statemachine.evaluation.meetings import Record
 from statemachine.evaluation.progress import TEST, read
 from statemachine.schema.plans import PlanStatus
@@ -44,16 +44,16 @@ async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     command, _ = await start_plan(
         call, body, body.test_id, player_names, plan_format, body.target_games, **test_options
     )
-    return _view(await read_plan(call, command.plan, tests=True))
+    return _abtest_view(await read_plan(call, command.plan, tests=True))
 
 
-def _view(plan_rows: PlanRows) -> AbTest:
+def _abtest_view(plan_rows: PlanRows) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
     record = Record(plan, plan_rows.results)
     error_rate = spec.error_milli / 1000
     (meeting,) = read(plan, plan_rows.results).meetings
     a, b = spec.players
-    elo_difference = difference(sample_of_test(record, TEST), error_rate)
+    elo_difference = difference(first_player_sample(record, TEST), error_rate)
     won, drawn, lost = record.score(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
     winner_message = f"{names[winner]} is stronger" if winner else ""
@@ -87,7 +87,7 @@ async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
 
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
-    return _view(await read_plan(call, query.test_id, query, tests=True))
+    return _abtest_view(await read_plan(call, query.test_id, query, tests=True))
 
 
 @router.get("/abtest/list", dependencies=[READ])
@@ -97,10 +97,10 @@ async def listing(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
 
     def ask(state: State) -> tuple[list[PlanRows], str]:
         rows, after = page_of_plans(state, query, tests=True)
-        return played(state, rows), after
+        return snapshot_plans(state, rows), after
 
     plans, after = await read_state(call, ask, query)
-    return AbTestList([_view(plan) for plan in plans], after)
+    return AbTestList([_abtest_view(plan) for plan in plans], after)
 
 
 @router.post("/abtest/result", dependencies=[SUBMIT])

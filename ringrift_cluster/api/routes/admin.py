@@ -8,7 +8,7 @@ from typing import Annotated
 from fastapi import APIRouter
 from msgspec import Meta
 
-from ringrift_cluster.api.context import ShutdownOrder
+from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
 from ringrift_cluster.api.openapi import refuses
@@ -73,7 +73,7 @@ async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse
     node = status.node_id
     action = "is transferring leadership and shutting down" if status.role == "leader" else "is shutting down"
     await record_act(call, "shutdown", node)
-    call.services.process.shutdown(ShutdownOrder(body.reason or "requested over HTTP", body.stop_jobs))
+    call.services.process.shutdown(ShutdownRequest(body.reason or "requested over HTTP", body.stop_jobs))
     jobs = (
         "its jobs will be stopped with their grace period"
         if body.stop_jobs
@@ -92,7 +92,7 @@ async def restart(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedRespo
         return await post_to_node(call, body.node_id, "/admin/restart", body)
     node = call.services.replica.status().node_id
     await record_act(call, "restart", node)
-    call.services.process.shutdown(ShutdownOrder(body.reason or "requested over HTTP", stop_jobs=False, restart=True))
+    call.services.process.shutdown(ShutdownRequest(body.reason or "requested over HTTP", stop_jobs=False, restart=True))
     return ShuttingDown(node, "this node is restarting; its jobs keep running and will be reattached")
 
 
@@ -198,7 +198,7 @@ async def raise_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
     return await commit(call, RaiseFeatureLevel(level=body.level))
 
 
-MAX_STALE = 1_000
+MAX_STALE_JOBS = 1_000
 
 
 class Silence(View, frozen=True, kw_only=True):
@@ -208,17 +208,17 @@ class Silence(View, frozen=True, kw_only=True):
     ] = 30.0
 
 
-STALE = (
+STALE_JOBS_MESSAGE = (
     "nothing was reset: the work item of an unresponsive worker is requeued automatically when its lease expires; "
     "if you know that the worker is dead, send the request in the job's `reset` field to requeue the item now"
 )
-NONE_STALE = (
+NO_STALE_JOBS_MESSAGE = (
     "all workers that hold work items are responsive; POST /admin/jobs/reset-stale?silent_s=0 lists every item "
     "held by an external worker, with the request that releases it"
 )
 
 
-def _reset(job: Job) -> SavedRequest:
+def _reset_request(job: Job) -> SavedRequest:
     """Build the request that takes a job away from a dead worker without counting against `max_attempts`."""
     job_fields: dict[str, str | int] = {"job": job.job, "fence": job.fence}
     if job.actual is Actual.RUNNING:
@@ -239,8 +239,10 @@ def stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
             if lease_remaining_ms <= 0 or (
                 unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
             ):
-                stale.append(StaleJob(job_id, job.work, peer, status, lease_remaining_ms, unresponsive_ms, _reset(job)))
-    return sorted(stale, key=lambda job: (-job.silent_ms, job.job))[:MAX_STALE]
+                stale.append(
+                    StaleJob(job_id, job.work, peer, status, lease_remaining_ms, unresponsive_ms, _reset_request(job))
+                )
+    return sorted(stale, key=lambda job: (-job.silent_ms, job.job))[:MAX_STALE_JOBS]
 
 
 @router.post("/admin/jobs/reset-stale", dependencies=[READ])
@@ -251,4 +253,4 @@ def reset_stale(state: CurrentState, query: Query[Silence]) -> StaleJobs:
     is listed with a request that releases it immediately.
     """
     jobs = stale_jobs(state, 1000 * query.silent_s)
-    return StaleJobs(jobs, STALE if jobs else NONE_STALE)
+    return StaleJobs(jobs, STALE_JOBS_MESSAGE if jobs else NO_STALE_JOBS_MESSAGE)

@@ -24,9 +24,9 @@ from ringrift_cluster.api.authorizer import ANONYMOUS
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import too_early
+from ringrift_cluster.api.feature_levels import feature_level_errors
 from ringrift_cluster.api.openapi import consumes, produces, refuses
-from ringrift_cluster.api.reads import page_of, read_state
+from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit
 from ringrift_cluster.protocol.artifacts import (
@@ -45,7 +45,7 @@ from ringrift_cluster.protocol.artifacts import (
     SyncStatus,
 )
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
-from ringrift_cluster.protocol.http_ranges import admit_range
+from ringrift_cluster.protocol.http_ranges import validate_range
 from ringrift_cluster.protocol.problems import Disconnected, Problem
 from statemachine import queries
 from statemachine.artifacts import registry as artifact_registry
@@ -53,7 +53,7 @@ from statemachine.artifacts import replication
 from statemachine.artifacts.replication import CopyPlan
 from statemachine.commands.artifacts import AddGames, AddHolder, RegisterArtifact, RequestSync
 from statemachine.errors import Code
-from statemachine.replica import on_behalf
+from statemachine.replica import caller_authorization
 from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
 from statemachine.state import State
@@ -64,7 +64,7 @@ from statemachine.work.project_versions import PROJECT
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
 
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
-_NOTHING_MORE = re.compile(r"bytes \*/([0-9]{1,18})")
+_SIZE_ONLY_RANGE = re.compile(r"bytes \*/([0-9]{1,18})")
 
 
 @router.get("/artifacts", dependencies=[READ])
@@ -78,11 +78,11 @@ def listing(state: CurrentState, query: Query[ArtifactFilter]) -> ArtifactList:
             and (not query.peer or query.peer in artifact.holders)
         )
 
-    artifacts, after = page_of(state.artifacts, query, keep)
+    artifacts, after = paginate(state.artifacts, query, keep)
     return ArtifactList(artifacts, len(state.artifacts), after)
 
 
-def checked(digest: str) -> str:
+def validate_digest(digest: str) -> str:
     if not re.fullmatch(HEX, digest):
         raise Problem(Code.INVALID, f"invalid digest {digest[:80]!r}: expected 64 lower-case hex digits")
     return digest
@@ -95,11 +95,11 @@ class FetchQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 @router.get("/artifacts/{digest}/info", dependencies=[READ])
 def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
     """Get an artifact's metadata and the nodes that store it."""
-    checked(digest)
+    validate_digest(digest)
     artifact = state.artifacts.get(digest)
     if artifact is None:
         raise Problem(Code.NOT_FOUND, f"unknown artifact {digest}")
-    return ArtifactView(artifact, availability.holders_of(state, artifact))
+    return ArtifactView(artifact, availability.reachable_holders(state, artifact))
 
 
 @router.get(
@@ -129,7 +129,7 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
     """
     services = call.services
     state = services.replica.live_state()
-    artifact = state.artifacts.get(checked(digest)) if state is not None else None
+    artifact = state.artifacts.get(validate_digest(digest)) if state is not None else None
     if artifact is not None and artifact.kind == PROJECT:
         call.authorize(Scope.NODE)
     path = await asyncio.to_thread(services.files.blobs.touch, digest)
@@ -142,11 +142,11 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
         addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
         raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}")
     size = path.stat().st_size
-    admit_range(call.scope["headers"], size, f"the file {digest}")
+    validate_range(call.scope["headers"], size, f"the file {digest}")
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    rules, other_holders = _holders_beside(services, digest)
+    rules, other_holders = _other_holders(services, digest)
     if not services.files.gate.admits(
         digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
     ):
@@ -154,20 +154,20 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
             f" or download from {', '.join(other_holders)}" if other_holders else " (no other live node has a copy)"
         )
         raise Problem("saturated", f"this node has reached its transfer limit; retry later{alternatives}")
-    return Sent(path, digest, services.files.gate, headers)
+    return RateLimitedFileResponse(path, digest, services.files.gate, headers)
 
 
-def _holders_beside(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
+def _other_holders(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
     """Return the replication settings and the addresses of the other live nodes that store an artifact."""
     state = services.replica.live_state()
     if state is None:
         return Artifacts(), []
     own_node_id = services.replica.status().node_id
-    holders = availability.holders_of(state, state.artifacts.get(digest))
+    holders = availability.reachable_holders(state, state.artifacts.get(digest))
     return state.artifact_rules, [address for name, address in holders if name != own_node_id]
 
 
-class Sent(FileResponse):
+class RateLimitedFileResponse(FileResponse):
     """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
     chunk_size = 1024 * 1024
@@ -214,7 +214,7 @@ async def uploaded(call: CurrentCall, digest: str) -> Received:
     To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
     """
     services = call.services
-    if services.files.blobs.path(checked(digest)) is not None:
+    if services.files.blobs.path(validate_digest(digest)) is not None:
         return Received(0, True)
     return Received(await asyncio.to_thread(services.files.uploads.received, digest, _sender(call)), False)
 
@@ -235,16 +235,18 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
     body to request verification. Partial uploads from different clients are stored separately.
     """
-    checked(digest)
+    validate_digest(digest)
     services = call.services
     if query.games:
         if query.kind != "games" or not query.config:
             raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
         # Check the feature level first, to avoid receiving gigabytes that would then be rejected.
-        for message in (await too_early(call, [AddGames(digest, 0, query.config, "node", query.games)])).values():
+        for message in (
+            await feature_level_errors(call, [AddGames(digest, 0, query.config, "node", query.games)])
+        ).values():
             raise Problem(Code.INVALID, message)
     if services.files.blobs.path(digest) is None:
-        if _piece(call) and not query.kind and not _is_known(services, digest):
+        if _parse_content_range(call) and not query.kind and not _is_known(services, digest):
             # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
             raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later or set `kind`")
         progress = await _receive(call, digest)
@@ -258,7 +260,7 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     node = services.replica.status().node_id
     # The node registers its copy under its own identity, regardless of who uploaded the artifact.
     call.caller = ANONYMOUS
-    on_behalf.set("")
+    caller_authorization.set("")
     if _is_known(services, digest) and not query.kind:
         command: AddHolder | RegisterArtifact | AddGames = AddHolder(digest, node)
     elif query.games:
@@ -278,7 +280,7 @@ def _is_known(services: Services, digest: str) -> bool:
 
 async def _receive(call: Call, digest: str) -> Received | None:
     """Write the request body to the store. Return the progress if more chunks are expected. Raises Problem."""
-    chunk_range = _piece(call)
+    chunk_range = _parse_content_range(call)
     quota = call.services.limits.upload_bytes
     content_length = call.header(b"content-length")
     total = chunk_range[1] if chunk_range else int(content_length) if content_length.isdigit() else 0
@@ -286,11 +288,11 @@ async def _receive(call: Call, digest: str) -> Received | None:
         raise Problem("too_large", f"the file is {total} bytes, which exceeds the upload limit of {quota} bytes")
     uploads = call.services.files.uploads
     try:
-        uploads.check_room(0 if chunk_range else total)
+        uploads.check_quota(0 if chunk_range else total)
         if chunk_range is None:
             await _receive_whole(call, digest, quota)
             return None
-        received, stored = await uploads.take(digest, _sender(call), chunk_range[0], chunk_range[1], _body(call))
+        received, stored = await uploads.take(digest, _sender(call), chunk_range[0], chunk_range[1], _body_chunks(call))
     except QuotaExceeded as error:
         raise Problem("no_room", str(error)) from None
     except UploadBusy as error:
@@ -304,12 +306,12 @@ async def _receive(call: Call, digest: str) -> Received | None:
     return None if stored else Received(received, False)
 
 
-def _piece(call: Call) -> tuple[int, int] | None:
+def _parse_content_range(call: Call) -> tuple[int, int] | None:
     """Parse `Content-Range` into (chunk offset, total file size). Return None if the upload is not chunked."""
     content_range = call.header(b"content-range")
     if not content_range:
         return None
-    if size_only := _NOTHING_MORE.fullmatch(content_range):
+    if size_only := _SIZE_ONLY_RANGE.fullmatch(content_range):
         return int(size_only[1]), int(size_only[1])
     match = _CONTENT_RANGE.fullmatch(content_range)
     first, last, size = (int(part) for part in match.groups()) if match else (1, 0, 0)
@@ -326,7 +328,7 @@ def _sender(call: Call) -> str:
     return call.caller.peer or call.caller.name
 
 
-async def _body(call: Call) -> AsyncIterator[bytes]:
+async def _body_chunks(call: Call) -> AsyncIterator[bytes]:
     while True:
         message = await call.receive()
         if message["type"] == "http.disconnect":
@@ -340,7 +342,7 @@ async def _receive_whole(call: Call, digest: str, quota: int) -> None:
     """Stream a complete file from the request body to the store. Raises FileTooLarge or WrongDigest."""
     writer = await asyncio.to_thread(call.services.files.blobs.writer, quota)
     try:
-        await write_all(_body(call), writer.write, asyncio.to_thread)
+        await write_all(_body_chunks(call), writer.write, asyncio.to_thread)
         await asyncio.to_thread(writer.commit, digest)
     except BaseException:
         await asyncio.to_thread(writer.abandon)
@@ -350,7 +352,7 @@ async def _receive_whole(call: Call, digest: str, quota: int) -> None:
 sync_router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
 #: Maximum number of artifacts covered by one `/sync/status` response.
-ROWS = 1_000
+SYNC_PAGE_SIZE = 1_000
 
 
 @sync_router.get("/manifest", dependencies=[READ])
@@ -364,15 +366,15 @@ def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
     return ManifestList(nodes, len(state.artifacts), after)
 
 
-async def files_of(call: Call, name: str, query: Cursor) -> NodeFiles:
+async def list_node_files(call: Call, name: str, query: Cursor) -> NodeFiles:
     def ask(state: State) -> NodeFiles:
         own_node_id = call.services.replica.status().node_id
         if name != own_node_id and name not in state.peers and name not in state.index.held:
             raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and no artifacts are stored under that name")
-        artifacts, after = page_of(state.artifacts, query, lambda artifact: name in artifact.holders)
+        artifacts, after = paginate(state.artifacts, query, lambda artifact: name in artifact.holders)
         return NodeFiles(
-            artifact_registry.manifest_of(state, name),
-            [artifact_registry.file_of(artifact, name) for artifact in artifacts],
+            artifact_registry.holder_manifest(state, name),
+            [artifact_registry.manifest_file(artifact, name) for artifact in artifacts],
             after,
         )
 
@@ -382,7 +384,7 @@ async def files_of(call: Call, name: str, query: Cursor) -> NodeFiles:
 @sync_router.get("/data_manifest", dependencies=[READ])
 async def own_files(call: CurrentCall, query: Query[Cursor]) -> NodeFiles:
     """List the artifacts on this node."""
-    return await files_of(call, call.services.replica.status().node_id, query)
+    return await list_node_files(call, call.services.replica.status().node_id, query)
 
 
 @sync_router.get("/manifest/{peer_id:any}", dependencies=[READ])
@@ -391,7 +393,7 @@ async def node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> N
 
     Specify an object store by its name, `store:...`.
     """
-    return await files_of(call, peer_id, query)
+    return await list_node_files(call, peer_id, query)
 
 
 def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | None) -> SyncStatus:
@@ -411,7 +413,10 @@ def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | No
         missing=missing,
         missing_bytes=sum(copy.size_bytes for copy in missing),
         lost=plan.lost,
-        doubted=[DoubtedCopy(digest, state.artifacts[digest].doubted) for digest in sorted(state.index.doubted)[:ROWS]],
+        doubted=[
+            DoubtedCopy(digest, state.artifacts[digest].doubted)
+            for digest in sorted(state.index.doubted)[:SYNC_PAGE_SIZE]
+        ],
         storage_nodes=[
             Room(name, state.index.held_bytes(name), peer.facts.store_bytes)
             for name, peer in sorted(replication.storage_nodes(state).items())
@@ -438,7 +443,7 @@ async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
     node_id, storage_status = services.replica.status().node_id, services.files.storage()
 
     def ask(state: State) -> SyncStatus:
-        return _status(state, replication.plan_copies(state, query.after, ROWS), node_id, storage_status)
+        return _status(state, replication.plan_copies(state, query.after, SYNC_PAGE_SIZE), node_id, storage_status)
 
     return await read_state(call, ask, query)
 

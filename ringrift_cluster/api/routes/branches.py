@@ -7,24 +7,24 @@ import asyncio
 from fastapi import APIRouter
 
 from executors.text.suggestions import nearest
-from ringrift_cluster.api.admission.branches import population_of, specs_of
+from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import page_of, read_each, read_state
+from ringrift_cluster.api.reads import paginate, read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, commit_all
 from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     Family,
-    Pool,
+    RatingPool,
     RunGroup,
-    family_of,
-    groups_of,
+    group_branches,
     readings,
+    snapshot_family,
     what_next,
 )
-from ringrift_cluster.protocol.base import View, answer_from
+from ringrift_cluster.protocol.base import View, build_response
 from ringrift_cluster.protocol.branches import (
     BranchChange,
     BranchesEnded,
@@ -48,7 +48,7 @@ from statemachine.state import State
 
 router = APIRouter(tags=["branches"], route_class=ApiRoute)
 
-NOW = View(consistency=Consistency.LINEARIZABLE)
+LINEARIZABLE_VIEW = View(consistency=Consistency.LINEARIZABLE)
 
 
 @router.get("/branches", dependencies=[READ])
@@ -62,25 +62,27 @@ async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
     def ask(state: State) -> tuple[list[RunGroup], str]:
         def wanted(group: RunGroup) -> bool:
             configs = ("", group.parent, *(run.branch for run in group.runs))
-            return query.config in configs and query.name in ("", *_names(group))
+            return query.config in configs and query.name in ("", *_group_names(group))
 
-        return page_of(groups_of(state.branches.values()), query, wanted)
+        return paginate(group_branches(state.branches.values()), query, wanted)
 
     groups, after = await read_state(call, ask, query)
     parents = sorted({group.parent for group in groups})
-    families = {entry.parent: entry for entry in await read_each(call, lambda _: parents, family_of, query)}
+    families = {entry.parent: entry for entry in await read_each(call, lambda _: parents, snapshot_family, query)}
     pools = {parent: call.services.ratings.pool(family.table) for parent, family in families.items()}
-    views = [await asyncio.to_thread(_view, families[entry.parent], entry, pools[entry.parent]) for entry in groups]
+    views = [
+        await asyncio.to_thread(_branch_view, families[entry.parent], entry, pools[entry.parent]) for entry in groups
+    ]
     return BranchList(views, after)
 
 
-def _names(group: RunGroup) -> list[str]:
+def _group_names(group: RunGroup) -> list[str]:
     """Return the names by which users can refer to a run group: the group's name and the names of its runs."""
     runs = [run.branch for run in group.runs]
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _view(family: Family, group: RunGroup, pool: Pool) -> BranchView:
+def _branch_view(family: Family, group: RunGroup, pool: RatingPool) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
@@ -95,17 +97,17 @@ def _view(family: Family, group: RunGroup, pool: Pool) -> BranchView:
         parent=group.parent,
         name=group.name,
         running=running,
-        runs=[_run(family, run) for run in group.runs],
-        readings=[answer_from(BranchReading, reading, reading.comparison) for reading in comparisons],
+        runs=[_run_view(family, run) for run in group.runs],
+        readings=[build_response(BranchReading, reading, reading.comparison) for reading in comparisons],
         next=next_step,
         population=population_history.history(population) if population is not None else None,
     )
 
 
-def _run(family: Family, branch: Branch) -> BranchRun:
+def _run_view(family: Family, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
-    return answer_from(
+    return build_response(
         BranchRun,
         branch,
         spec,
@@ -129,9 +131,9 @@ async def start(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
     architecture. If there are several runs or the architecture differs, the same number of control runs with unchanged
     settings is also started. Repeating the same request has no effect.
     """
-    specs = await read_state(call, lambda state: specs_of(state, body), NOW)
+    specs = await read_state(call, lambda state: build_branch_specs(state, body), LINEARIZABLE_VIEW)
     outcome = await commit(call, StartBranches(specs))
-    running = await read_state(call, lambda state: _running(state, body.parent))
+    running = await read_state(call, lambda state: _count_enabled_configs(state, body.parent))
     return BranchesStarted(
         branches=[spec.branch for spec in specs if not spec.control],
         controls=[spec.branch for spec in specs if spec.control],
@@ -150,18 +152,20 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
     `vary`. The members' champions play each other in 20 rounds. If the weakest member is clearly weaker than the
     strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
     """
-    command = await read_state(call, lambda state: population_of(state, body), NOW)
+    command = await read_state(call, lambda state: build_population_command(state, body), LINEARIZABLE_VIEW)
     outcome = await commit(call, command)
     return PopulationStarted(
         population=command.population,
-        members={member.branch: population_history.varying(command.vary, member.changes) for member in command.members},
+        members={
+            member.branch: population_history.varied_values(command.vary, member.changes) for member in command.members
+        },
         gpu_hours=body.gpu_hours,
         repeat="repeat" in outcome.result,
         index=outcome.index,
     )
 
 
-def _running(state: State, parent: str) -> int:
+def _count_enabled_configs(state: State, parent: str) -> int:
     """Count the enabled configs among a parent config and its branches."""
     config_names = (parent, *state.index.branches.get(parent, ()))
     return sum(1 for key in config_names if (config := state.config(key)) is not None and config.enabled)
@@ -173,7 +177,7 @@ async def end(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
 
     Unfinished work items are cancelled. Models and games are kept.
     """
-    runs = await read_state(call, lambda state: _named(state, body), NOW)
+    runs = await read_state(call, lambda state: _find_runs(state, body), LINEARIZABLE_VIEW)
     running = [run.branch for run in runs if run.status is BranchStatus.RUNNING]
     if running:
         outcomes = await commit_all(
@@ -184,7 +188,7 @@ async def end(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
     return BranchesEnded(running, call.index or 0)
 
 
-def _named(state: State, body: BranchChange) -> list[Branch]:
+def _find_runs(state: State, body: BranchChange) -> list[Branch]:
     """Return all runs of the named group, or the single named run. Raises Problem if there is no match."""
     branches = state.index.branches.get(body.parent, {})
     key = body.name if body.name in branches else f"{body.parent}.{body.name}"
@@ -203,22 +207,22 @@ def _named(state: State, body: BranchChange) -> list[Branch]:
 @router.post("/branches/take-over", dependencies=[ADMIN])
 async def take_over(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Apply a branch's settings, code version, champion and games to its parent config."""
-    return await _move(call, body, TakeOverBranch)
+    return await _commit_takeover_change(call, body, TakeOverBranch)
 
 
 @router.post("/branches/take-back", dependencies=[ADMIN])
 async def take_back(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Undo a take-over, restoring the parent config to its state before the branch was applied."""
-    return await _move(call, body, TakeBackBranch)
+    return await _commit_takeover_change(call, body, TakeBackBranch)
 
 
-def _one(state: State, body: BranchChange) -> str:
+def _select_run(state: State, body: BranchChange) -> str:
     """Return the name of the run that a take-over or take-back request refers to.
 
     For a population, this is the member that was taken over or, if there is none, the strongest member. Otherwise, it
     is the run with the requested name or the first run of the group.
     """
-    runs = _named(state, body)
+    runs = _find_runs(state, body)
     population = state.populations.get(f"{body.parent}.{body.name}")
     if population is not None:
         taken_over = next((run.branch for run in runs if run.taken_over is not None), "")
@@ -231,8 +235,10 @@ def _one(state: State, body: BranchChange) -> str:
     return next((run.branch for run in runs if run.branch == f"{body.parent}.{body.name}"), runs[0].branch)
 
 
-async def _move(call: Call, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]) -> BranchMoved:
-    key = await read_state(call, lambda state: _one(state, body), NOW)
+async def _commit_takeover_change(
+    call: Call, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]
+) -> BranchMoved:
+    key = await read_state(call, lambda state: _select_run(state, body), LINEARIZABLE_VIEW)
     outcome = await commit(call, command_type(key, body.reason, call.caller.name))
     # A repeated request changes nothing, so its result may omit these fields.
     result, champion = outcome.result, outcome.result.get("champion", "")

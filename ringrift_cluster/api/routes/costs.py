@@ -12,14 +12,14 @@ from ringrift_cluster.api.reads import read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.costs import CostQuery, CostRow, CostTable
 from statemachine.accounting import costs
-from statemachine.evaluation.elo import models_among, table_of
+from statemachine.evaluation.elo import config_results, models_among
 from statemachine.schema.models import Cost
 from statemachine.state import State
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
 #: Number of jobs processed in one read of the cluster state.
-CHUNK = 500
+JOBS_PER_READ = 500
 
 
 @router.get("/costs", dependencies=[READ])
@@ -35,11 +35,11 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
 
     def recent(state: State) -> list[list[str]]:
         names = [name for name, job in state.jobs.items() if not job.finished_at_ms or job.finished_at_ms > since_ms]
-        return [names[first : first + CHUNK] for first in range(0, len(names), CHUNK)]
+        return [names[first : first + JOBS_PER_READ] for first in range(0, len(names), JOBS_PER_READ)]
 
     def spent(state: State, names: Iterable[str]) -> list[tuple[str, str, Cost]]:
         jobs = (job for name in names if (job := state.jobs.get(name)) is not None)
-        return [(job.config, job.peer, costs.of_job(state, job, since_ms)) for job in jobs]
+        return [(job.config, job.peer, costs.job_cost(state, job, since_ms)) for job in jobs]
 
     costs_by_key: dict[tuple[str, str], list[Cost]] = {}
     for chunk in await read_each(call, recent, spent, query):
@@ -47,13 +47,15 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
             costs_by_key.setdefault((config, node), []).append(cost)
     rows = [CostRow(*key, len(job_costs), costs.total(job_costs)) for key, job_costs in costs_by_key.items()]
     rows.sort(key=lambda row: (-row.cost.cent_ms, -row.cost.machine_ms, row.config, row.node))
-    return CostTable(period_ms / 3_600_000, costs.total(row.cost for row in rows), rows, await _gained(call, since_ms))
+    return CostTable(
+        period_ms / 3_600_000, costs.total(row.cost for row in rows), rows, await _elo_gains(call, since_ms)
+    )
 
 
-async def _gained(call: Call, since_ms: int) -> dict[str, float]:
+async def _elo_gains(call: Call, since_ms: int) -> dict[str, float]:
     """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`."""
     gains = {}
-    for results in await read_each(call, lambda state: sorted(state.index.champions), table_of):
+    for results in await read_each(call, lambda state: sorted(state.index.champions), config_results):
         rated = {row.model: row for row in models_among(await call.services.ratings.of(results)) if row.anchored}
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
         earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]

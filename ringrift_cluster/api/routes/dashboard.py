@@ -33,12 +33,12 @@ MEDIA_TYPES = {
     ".svg": "image/svg+xml",
 }
 #: Content Security Policy: allow scripts, styles and requests only from this node, and block inline scripts.
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
 HEADERS = {
-    "content-security-policy": POLICY,
+    "content-security-policy": CONTENT_SECURITY_POLICY,
     "x-content-type-options": "nosniff",
     "referrer-policy": "no-referrer",
     # Browsers revalidate on every load, so they see a new release immediately but do not download unchanged files.
@@ -69,7 +69,7 @@ def files() -> dict[str, StaticFile]:
     return static_files
 
 
-def static(call: Call, name: str) -> Response:
+def static_response(call: Call, name: str) -> Response:
     """Return a static file, or 304 if the browser's cached copy is current. Raises Problem for an unknown file."""
     static_file = files().get(name)
     if static_file is None:
@@ -84,17 +84,17 @@ def static(call: Call, name: str) -> Response:
     return Response(static_file.plain, media_type=static_file.media_type, headers=headers)
 
 
-class PageRoute(ApiRoute):
+class DashboardRoute(ApiRoute):
     """A route that serves the dashboard to clients that accept text/html, and its normal response to other clients."""
 
     async def answer(self, call: Call, send: Send) -> None:
         if re.search(r"\btext/html\b", call.header(b"accept")):
-            await static(call, PAGE)(call.scope, call.receive, send)
+            await static_response(call, PAGE)(call.scope, call.receive, send)
         else:
             await super().answer(call, send)
 
 
-router = APIRouter(tags=["status"], route_class=PageRoute)
+router = APIRouter(tags=["status"], route_class=DashboardRoute)
 files_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
 
 
@@ -116,4 +116,4 @@ async def old_place(call: CurrentCall) -> RedirectResponse:
 
 @files_router.get("/dashboard/{name}")
 async def file(call: CurrentCall, name: str) -> Response:
-    return static(call, name)
+    return static_response(call, name)

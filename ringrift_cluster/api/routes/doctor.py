@@ -16,7 +16,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from ringrift_cluster.relay.protocol import BEAT_S
+from ringrift_cluster.relay.protocol import KEEPALIVE_INTERVAL_S
 from statemachine.errors import Code
 
 router = APIRouter(tags=["admin"], route_class=ApiRoute)
@@ -45,7 +45,7 @@ async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport |
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         # Whitespace is valid before a JSON document, and it prevents read timeouts in clients and proxies.
-        while not (await asyncio.wait([examination], timeout=BEAT_S))[0]:
+        while not (await asyncio.wait([examination], timeout=KEEPALIVE_INTERVAL_S))[0]:
             yield b"\n"
         yield msgspec.json.encode(examination.result())
 

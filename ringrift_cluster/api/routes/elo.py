@@ -5,7 +5,7 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import asked_configs, read_each
+from ringrift_cluster.api.reads import read_each, requested_configs
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
@@ -13,7 +13,7 @@ from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
-from statemachine.evaluation.elo import table_of
+from statemachine.evaluation.elo import config_results
 from statemachine.query_results import Ranking
 from statemachine.schema.figures import Spent
 
@@ -28,7 +28,7 @@ async def table(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
     the Fisher information.
     """
 
-    tables = await read_each(call, lambda state: asked_configs(state, query.config), table_of, query)
+    tables = await read_each(call, lambda state: requested_configs(state, query.config), config_results, query)
     return RankingTable({results.config: await call.services.ratings.of(results) for results in tables})
 
 
@@ -41,7 +41,7 @@ async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHisto
     """
 
     generations: dict[str, list[Generation]] = {}
-    for results in await read_each(call, lambda state: asked_configs(state, query.config), table_of, query):
+    for results in await read_each(call, lambda state: requested_configs(state, query.config), config_results, query):
         fit = await call.services.ratings.fit(results)
         rankings = fit.champions if query.champions else fit.models
         if query.model:
@@ -59,12 +59,12 @@ async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHisto
                 promoted_at_ms=results.models[ranking.model].promoted_at_ms,
                 gpu_hours=(results.models[ranking.model].spent or Spent()).machine_ms / HOUR_MS,
             )
-            for ranking in _thinned(rankings, query.most)
+            for ranking in _downsample(rankings, query.most)
         ]
     return EloHistory(generations)
 
 
-def _thinned(rows: list[Ranking], max_rows: int) -> list[Ranking]:
+def _downsample(rows: list[Ranking], max_rows: int) -> list[Ranking]:
     """Downsample `rows` to at most `max_rows` entries, where 0 means no limit.
 
     Half of the result is the newest entries. The rest is evenly spaced over the earlier entries, starting with the

@@ -18,9 +18,9 @@ from starlette.responses import StreamingResponse
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import level_sentence
+from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.openapi import produces
-from ringrift_cluster.api.reads import asked_configs
+from ringrift_cluster.api.reads import requested_configs
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import Choice, EventQuery
 from ringrift_cluster.protocol.problems import Problem
@@ -29,14 +29,14 @@ from statemachine.errors import Code
 from statemachine.replica import Read, ReplicaError, ReplicaStatus
 from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
-from statemachine.state import TOLD_LEVEL, State
+from statemachine.state import EVENT_DETAILS_LEVEL, State
 
 dump_router = APIRouter(tags=["state"], route_class=ApiRoute)
 
 #: Number of records encoded in one chunk of a state dump.
-SLICE = 256
+DUMP_CHUNK_ROWS = 256
 #: Maximum number of attempts to copy the state at the index for which the replica has published a digest.
-TRIES = 50
+MAX_COPY_ATTEMPTS = 50
 
 Tables = dict[str, dict[str, Row]]
 
@@ -63,14 +63,14 @@ async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
     """
     if query.table and query.table not in TABLES:
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
-    index, tables, status = await _view(call.services, query.table)
+    index, tables, status = await _copy_tables(call.services, query.table)
     call.index = index
     return StreamingResponse(
-        _written(index, tables, status, call.services.process.exposure), media_type="application/json"
+        _encode_dump(index, tables, status, call.services.process.exposure), media_type="application/json"
     )
 
 
-async def _view(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
+async def _copy_tables(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
     """Return the log index, a copy of the tables, and the replica status with the state digest at that index."""
 
     def copy(state: State) -> Tables:
@@ -80,7 +80,7 @@ async def _view(services: Services, table: str) -> tuple[int, Tables, ReplicaSta
             tables["tokens"] = {name: structs.replace(row, sha256="") for name, row in state.tokens.items()}
         return tables
 
-    for _ in range(TRIES):
+    for _ in range(MAX_COPY_ATTEMPTS):
         read = await services.replica.read(copy)
         status = services.replica.status()
         if status.applied == read.index:
@@ -89,11 +89,12 @@ async def _view(services: Services, table: str) -> tuple[int, Tables, ReplicaSta
         await asyncio.sleep(0.002)
     raise Problem(
         "stale",
-        f"the cluster state changed during each of {TRIES} attempts to copy it; retry, or use a less busy node",
+        f"the cluster state changed during each of {MAX_COPY_ATTEMPTS} attempts to copy it; retry, or use a "
+        "less busy node",
     )
 
 
-async def _written(index: int, tables: Tables, status: ReplicaStatus, exposure: str) -> AsyncIterator[bytes]:
+async def _encode_dump(index: int, tables: Tables, status: ReplicaStatus, exposure: str) -> AsyncIterator[bytes]:
     header = {
         "cluster_id": status.cluster_id,
         "node_id": status.node_id,
@@ -106,8 +107,8 @@ async def _written(index: int, tables: Tables, status: ReplicaStatus, exposure: 
     for number, (name, rows) in enumerate(tables.items()):
         yield (b"," if number else b"") + msgspec.json.encode(name) + b":{"
         items = list(rows.items())
-        for offset in range(0, len(items), SLICE):
-            part = msgspec.json.encode(dict(items[offset : offset + SLICE]))[1:-1]
+        for offset in range(0, len(items), DUMP_CHUNK_ROWS):
+            part = msgspec.json.encode(dict(items[offset : offset + DUMP_CHUNK_ROWS]))[1:-1]
             yield (b"," if offset else b"") + part
         yield b"}"
     yield b"}}\n"
@@ -122,7 +123,7 @@ PAGE = 500
 #: Interval between keepalive messages on a stream. A stream also checks for node shutdown at least once per second.
 KEEPALIVE_S = 15.0
 #: Minimum interval between polls for new events, which limits wakeups on a busy cluster.
-PAUSE_S = 0.05
+MIN_POLL_INTERVAL_S = 0.05
 
 
 class EventPage(Struct, frozen=True):
@@ -159,10 +160,10 @@ def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> E
     Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
     query filters on.
     """
-    if choice.needs_subject and state.cluster.feature_level < TOLD_LEVEL:
-        requirement = level_sentence(TOLD_LEVEL, state.cluster.feature_level)
+    if choice.needs_subject and state.cluster.feature_level < EVENT_DETAILS_LEVEL:
+        requirement = level_required_message(EVENT_DETAILS_LEVEL, state.cluster.feature_level)
         raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
-    asked_configs(state, query.config)
+    requested_configs(state, query.config)
     if since:
         return page(state, since)
     if query.last:
@@ -176,11 +177,11 @@ def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> E
     return page(state, since, from_first=query.max_age_seconds > 0)
 
 
-def as_line(event: Event) -> bytes:
+def encode_ndjson(event: Event) -> bytes:
     return msgspec.json.encode(event) + b"\n"
 
 
-def as_sse(event: Event) -> bytes:
+def encode_sse(event: Event) -> bytes:
     return b"id: %d\nevent: %b\ndata: %b\n\n" % (event.seq, event.kind.encode(), msgspec.json.encode(event))
 
 
@@ -229,7 +230,7 @@ async def event_stream(
     services: Services, choice: Choice, left: int, read: Read[EventPage], *, follow: bool, length_s: float, sse: bool
 ) -> AsyncIterator[bytes]:
     """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""
-    encode = as_sse if sse else as_line
+    encode = encode_sse if sse else encode_ndjson
     replica = services.replica
     now = last_sent_s = services.monotonic_s()
     deadline = now + length_s
@@ -250,8 +251,8 @@ async def event_stream(
             if now - last_sent_s >= KEEPALIVE_S:
                 last_sent_s = now
                 yield b": alive\n\n" if sse else b"\n"
-            await asyncio.sleep(PAUSE_S)
-            await replica.wait_for(read.index + 1, min(1.0, max(deadline - now, PAUSE_S)))
+            await asyncio.sleep(MIN_POLL_INTERVAL_S)
+            await replica.wait_for(read.index + 1, min(1.0, max(deadline - now, MIN_POLL_INTERVAL_S)))
         after = event_page.seq
         try:
             read = await replica.read(lambda state, after=after: page(state, after))  # type: ignore[misc]

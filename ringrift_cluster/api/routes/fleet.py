@@ -9,7 +9,7 @@ from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all
 from ringrift_cluster.fleet import inventory
-from ringrift_cluster.protocol.base import Outcomes, View, answer_from
+from ringrift_cluster.protocol.base import Outcomes, View, build_response
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges, Offered, Recommendations
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.replica import NoLeader
@@ -58,7 +58,7 @@ async def recommendations(call: CurrentCall) -> Recommendations:
             raise NoLeader(f"only the leader makes autoscaling decisions; send the request to {status.leader_id}")
         raise NoLeader("no autoscaling decision yet; the leader makes the first one a few seconds after its election")
     spent = decision.spent
-    return answer_from(
+    return build_response(
         Recommendations,
         decision,
         rent=[Offered(offer.type, offer.cents) for offer in decision.rent],

@@ -10,17 +10,17 @@ import msgspec
 from fastapi import APIRouter, Response
 from msgspec.structs import replace
 
-from executors.agent.interactive.play import TooManyPlayed
-from executors.agent.interactive.show import NotShown, TooMany
+from executors.agent.interactive.play import TooManyPlayRequests
+from executors.agent.interactive.show import NotShown, TooManyShowRequests
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
-from ringrift_cluster.api.admission.players import named_model, short_names
+from ringrift_cluster.api.admission.players import resolve_model, short_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routes.artifacts import checked
+from ringrift_cluster.api.routes.artifacts import validate_digest
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import Problem
@@ -35,7 +35,7 @@ router = APIRouter(tags=["games"], route_class=ApiRoute)
 #: Time that a request waits for the game process. It is shorter than a voter's timeout for forwarded requests.
 WAIT_S = 6.0
 #: Maximum number of nodes to try for one request.
-NODES = 3
+MAX_NODES_TRIED = 3
 
 
 @router.get("/games", dependencies=[READ])
@@ -70,7 +70,9 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
     than a few seconds, the response is 503 `saturated`; retry the request to get the game.
     """
     own_node_id = call.services.replica.status().node_id
-    nodes = await read_state(call, lambda state: _nodes(state, checked(digest), own_node_id), query)
+    nodes = await read_state(
+        call, lambda state: _nodes_for_game_file(state, validate_digest(digest), own_node_id), query
+    )
     if RELAYED_CALLER not in call.scope:
         request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number}))
         for node in nodes:
@@ -88,7 +90,7 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
         game_positions = await read_game(digest, query.number, WAIT_S)
     except TimeoutError:
         raise Problem("saturated", "the game is still being read; retry shortly") from None
-    except TooMany as error:
+    except TooManyShowRequests as error:
         raise Problem("busy", str(error)) from None
     except NotShown as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
@@ -109,21 +111,21 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     own_node_id = call.services.replica.status().node_id
 
     def ask(state: State) -> tuple[Model, list[str]]:
-        model = state.models[named_model(state, body.model, body.config)]
+        model = state.models[resolve_model(state, body.model, body.config)]
         config = state.config(model.config)
         if config is not None and body.player > config.players:
             raise Problem(Code.INVALID, f"invalid player {body.player}: {model.config} has {config.players} players")
-        return model, _opponents(state, model)
+        return model, _nodes_for_model(state, model)
 
     model, nodes = await read_state(call, ask)
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
-        return await _answer(call, model, body)
+        return await _play_locally(call, model, body)
     request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
     problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node peers` to see why")
     for node in nodes:
         try:
             return (
-                await _answer(call, model, body)
+                await _play_locally(call, model, body)
                 if node == own_node_id
                 else as_response(await forward_request(call, node, request))
             )
@@ -134,7 +136,7 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     raise problem
 
 
-async def _answer(call: Call, model: Model, body: Playing) -> Played:
+async def _play_locally(call: Call, model: Model, body: Playing) -> Played:
     """Compute the model's reply on this node. Raises Problem."""
     if call.services.files.play is None:
         raise Problem("unreachable", "cannot run the model: this node runs no jobs")
@@ -142,7 +144,7 @@ async def _answer(call: Call, model: Model, body: Playing) -> Played:
         turns = await call.services.files.play(model.digest, body.moves, body.player, WAIT_S)
     except TimeoutError:
         raise Problem("saturated", "the model is still computing its move; retry shortly") from None
-    except TooManyPlayed as error:
+    except TooManyPlayRequests as error:
         raise Problem("busy", str(error)) from None
     except BadMove as error:
         raise Problem("bad_move", str(error)) from None
@@ -153,7 +155,7 @@ async def _answer(call: Call, model: Model, body: Playing) -> Played:
     return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 
 
-def _opponents(state: State, model: Model) -> list[str]:
+def _nodes_for_model(state: State, model: Model) -> list[str]:
     """Return schedulable nodes that can run a model, preferring those that store its file.
 
     The order is deterministic, so every node forwards requests for a model to the same nodes.
@@ -161,19 +163,19 @@ def _opponents(state: State, model: Model) -> list[str]:
     artifact = state.artifacts.get(model.digest)
     if artifact is None:
         raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
-    candidates = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)]
+    candidates = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)]
 
     def order(peer: Peer) -> tuple[bool, int]:
         return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
 
-    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:NODES]
+    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:MAX_NODES_TRIED]
 
 
-def _takes_work(peer: Peer) -> bool:
+def _is_schedulable(peer: Peer) -> bool:
     return peer.facts.cpu_slots > 0 and not peer.draining and not peer.facts.not_ready
 
 
-def _nodes(state: State, digest: str, own_node_id: str) -> list[str]:
+def _nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
     """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
     artifact = state.artifacts.get(digest)
     if artifact is None or artifact.kind != "games":
@@ -182,11 +184,11 @@ def _nodes(state: State, digest: str, own_node_id: str) -> list[str]:
         )
 
     def order(peer: Peer) -> tuple[bool, bool, str]:
-        return not _takes_work(peer), peer.peer != own_node_id, peer.peer
+        return not _is_schedulable(peer), peer.peer != own_node_id, peer.peer
 
     holders = [state.peers[name] for name in artifact.holders if name in state.peers]
     candidates = [peer for peer in holders if peer.status is PeerStatus.ALIVE]
     candidates = candidates or [
-        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)
+        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)
     ]
-    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:NODES]
+    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:MAX_NODES_TRIED]

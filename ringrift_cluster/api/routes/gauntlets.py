@@ -10,7 +10,7 @@ from ringrift_cluster.api.admission.players import Roster, short_names
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import check_status, read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, id_of, record_act
+from ringrift_cluster.api.writes import commit, new_resource_id, record_act
 from ringrift_cluster.controllers.evaluation import calibration
 from ringrift_cluster.controllers.evaluation.gauntlets import new_test
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
@@ -22,7 +22,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import difference
-from statemachine.evaluation.samples import sample_of
+from statemachine.evaluation.samples import build_sample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.state import State
 
@@ -32,7 +32,7 @@ router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 def statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     config = state.config(gauntlet.spec.config)
     calibrated = calibration.read(state, config, gauntlet) if config else None
-    sample = sample_of(gauntlet.tally, gauntlet.histogram)
+    sample = build_sample(gauntlet.tally, gauntlet.histogram)
     reading = sprt.evaluate(gauntlet, calibrated.equal if calibrated else None)
     elo_difference = difference(sample.against(calibrated.equal) if calibrated else sample, INTERVAL_ERROR)
     sprt_values = (reading.llr, reading.lower, reading.upper)
@@ -82,7 +82,7 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at
     least `gate.floor_games` games.
     """
-    name = id_of(call, body.gauntlet_id, "gauntlet")
+    name = new_resource_id(call, body.gauntlet_id, "gauntlet")
     outcome = await commit(call, await read_state(call, lambda state: to_command(state, body, name)))
     if body.reason and "repeat" not in outcome.result:
         await record_act(call, "gauntlet.start", f"{name}: {body.reason}", unnamed="somebody")

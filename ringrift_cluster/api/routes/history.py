@@ -7,14 +7,14 @@ from contextlib import suppress
 
 from fastapi import APIRouter, Response
 
-from executors.storage.disk_errors import DiskTrouble
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import split_commas
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.figures import counter_of, totals
+from ringrift_cluster.monitoring.figures import counter_series_name, totals
 from ringrift_cluster.monitoring.history_store import MINUTE_S
 from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery
 from ringrift_cluster.protocol.problems import Problem
@@ -25,7 +25,7 @@ router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 
 PATH = "/metrics/history"
 #: Target number of values per series if the request omits `step`.
-USUAL_VALUES = 200
+DEFAULT_VALUES_PER_SERIES = 200
 #: Maximum number of values in a response, across all series.
 MAX_VALUES = 100_000
 
@@ -39,20 +39,20 @@ async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Re
     """
     store = call.services.history
     if store is None:
-        return await _of_voter(call)
+        return await _forward_to_voter(call)
     now_s = call.services.wall_ms() // 1000
     begin, end = (at if at > 0 else now_s + at for at in (query.begin, query.end))
     begin = max(begin, now_s - WEEK_S) // MINUTE_S
     end = max(min(end, now_s) // MINUTE_S, begin)
-    step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // USUAL_VALUES), 1)
+    step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // DEFAULT_VALUES_PER_SERIES), 1)
     first = begin - begin % step
     try:
         series = await asyncio.to_thread(store.read, split_commas(query.series), first, end, step, MAX_VALUES)
-        counters = {counter_of(name): name for name in series if counter_of(name) != name}
+        counters = {counter_series_name(name): name for name in series if counter_series_name(name) != name}
         before, after = [await asyncio.to_thread(store.counts, counters, minute) for minute in (begin, end)]
     except OverflowError as error:
         raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
-    except DiskTrouble as error:
+    except DiskError as error:
         raise Problem("unreachable", f"cannot read this voter's metric history: {error}") from None
     if end == now_s // MINUTE_S:
         # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
@@ -64,7 +64,7 @@ async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Re
     return History(first * MINUTE_S, step * MINUTE_S, series, call.services.trends(), counts)
 
 
-async def _of_voter(call: Call) -> Response:
+async def _forward_to_voter(call: Call) -> Response:
     """Forward the request to the leader, or to another voter if there is no leader."""
     status = call.services.replica.status()
     voters = [status.leader_id, *status.voters_heard, *status.voters]

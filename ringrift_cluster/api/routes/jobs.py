@@ -20,15 +20,15 @@ from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (
     NOT_FORWARDED,
-    ForwardedAnswer,
     ForwardedRequest,
     ForwardedResponse,
+    NodeResponse,
     as_response,
     forward_request,
     is_other_node,
 )
 from ringrift_cluster.api.openapi import produces, refuses
-from ringrift_cluster.api.reads import page_of, read_state
+from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, commit_all
 from ringrift_cluster.compat import reports as old_reports
@@ -66,7 +66,9 @@ def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
         active = matches[: query.limit]
         return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
     active = [] if query.after else list(islice(filter(keep, map(state.jobs.__getitem__, names)), query.limit))
-    ended, after = page_of(state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and keep(job_record))
+    ended, after = paginate(
+        state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and keep(job_record)
+    )
     return JobList(active, total, ended, after)
 
 
@@ -92,11 +94,11 @@ async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> Streami
         await asyncio.to_thread(call.services.files.logs.folder, job_id)
     except NoLogs:
         return await _forwarded_log(call, job_id, query)
-    chunks = _kept(call.services.files.logs, job_id, query)
+    chunks = _read_local_log(call.services.files.logs, job_id, query)
     return StreamingResponse(chunks, media_type="text/plain; charset=utf-8")
 
 
-async def _kept(logs: Logs, job_id: str, query: LogQuery) -> AsyncIterator[bytes]:
+async def _read_local_log(logs: Logs, job_id: str, query: LogQuery) -> AsyncIterator[bytes]:
     try:
         if query.follow:
             async for chunk in logs.follow(job_id, query.stream, offset=query.offset):
@@ -111,7 +113,7 @@ async def _kept(logs: Logs, job_id: str, query: LogQuery) -> AsyncIterator[bytes
 
 async def _forwarded_log(call: Call, job_id: str, query: LogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
-    node = await read_state(call, lambda state: _log_node(state, _job(state, job_id).peer))
+    node = await read_state(call, lambda state: _log_node(state, _require_job(state, job_id).peer))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
@@ -125,7 +127,7 @@ async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> Job
     Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
     on that node are included.
     """
-    job, node = await read_state(call, lambda state: (job := _job(state, job_id), _log_node(state, job.peer)))
+    job, node = await read_state(call, lambda state: (job := _require_job(state, job_id), _log_node(state, job.peer)))
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
         return as_response(await forward_request(call, node, request))
@@ -137,7 +139,7 @@ async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> Job
 @router.get("/jobs/{job_id:any}", dependencies=[READ])
 def show(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     """Get a job and its work item."""
-    job = _job(state, job_id)
+    job = _require_job(state, job_id)
     return JobView(job, state.work.get(job.work))
 
 
@@ -147,7 +149,7 @@ def _log_node(state: State, peer: str) -> str:
     return peer if host is None else host.gateway
 
 
-def _job(state: State, job_id: str) -> Job:
+def _require_job(state: State, job_id: str) -> Job:
     job = state.jobs.get(job_id)
     if job is None:
         raise Problem(Code.NOT_FOUND, f"no job {job_id!r} is known; its retention period may have expired")
@@ -202,13 +204,13 @@ async def fail(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAIL
 
 
 @reports.post("/work/release", dependencies=[NODE])
-async def release(call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.ORDER]]) -> Outcome:
+async def release(call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
     """Release a claimed job that has not started."""
     return await commit(call, body)
 
 
 @reports.post("/work/stop", dependencies=[SUBMIT])
-async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.ORDER]]) -> Outcome:
+async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
     """Request that a job be stopped.
 
     The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued.
@@ -217,9 +219,9 @@ async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.ORDE
 
 
 #: How long, and at what interval, to retry when the node that serves a followed log becomes unreachable.
-RESUME_S, AGAIN_S = 60.0, 0.5
+RESUME_TIMEOUT_S, RESUME_INTERVAL_S = 60.0, 0.5
 #: Error codes that clear once the node has reconnected to another voter.
-TEMPORARY = NOT_FORWARDED | {"unreachable", "busy"}
+TRANSIENT_CODES = NOT_FORWARDED | {"unreachable", "busy"}
 
 
 async def forward_log(
@@ -227,27 +229,27 @@ async def forward_log(
 ) -> ForwardedResponse:
     """Stream the log that `node` serves at `path`, skipping the first `offset` bytes. Raises Problem."""
 
-    async def ask(bytes_read: int) -> ForwardedAnswer:
+    async def ask(bytes_read: int) -> NodeResponse:
         return await forward_request(
             call, node, ForwardedRequest("GET", path, urlencode({**params, "offset": bytes_read}))
         )
 
-    async def ask_again(bytes_read: int, interruption: BrokenOff) -> ForwardedAnswer:
+    async def ask_again(bytes_read: int, interruption: BrokenOff) -> NodeResponse:
         """Resume an interrupted log stream. Raises BrokenOff if the node does not recover in time."""
-        deadline_s = call.services.monotonic_s() + RESUME_S
+        deadline_s = call.services.monotonic_s() + RESUME_TIMEOUT_S
         while call.services.monotonic_s() < deadline_s and not call.services.process.closing():
             try:
                 response = await ask(bytes_read)
             except Problem as problem:
                 interruption = BrokenOff(problem.detail)
-                if problem.code not in TEMPORARY:
+                if problem.code not in TRANSIENT_CODES:
                     break
             else:
                 if response.head.status == 200:
                     return response
                 await response.leave()
                 interruption = BrokenOff(f"the job's node returned HTTP status {response.head.status}")
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RESUME_INTERVAL_S)
         raise interruption
 
     current_response = await ask(offset)

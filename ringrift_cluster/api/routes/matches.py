@@ -8,7 +8,7 @@ from fastapi import APIRouter
 
 from ringrift_cluster.api.admission.players import CHAMPION, GENERATION, Roster
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import page_of, read_state
+from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
 from ringrift_cluster.protocol.base import Outcome, View
@@ -38,13 +38,13 @@ def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     def wanted(match: Match) -> bool:
         players = (match.result.a, match.result.b)
         return query.config in ("", match.config) and (
-            not player_filter or any(_is(player_filter, player) for player in players)
+            not player_filter or any(_matches_player(player_filter, player) for player in players)
         )
 
-    return MatchList(*page_of(state.matches, query, wanted))
+    return MatchList(*paginate(state.matches, query, wanted))
 
 
-def _is(player_filter: str, participant: str) -> bool:
+def _matches_player(player_filter: str, participant: str) -> bool:
     """Return whether a filter matches a player by full name or by model digest prefix, with an optional `@engine`."""
     digest_prefix, separator, engine = player_filter.partition("@")
     return participant == player_filter or (

@@ -23,7 +23,7 @@ from executors.machine.gpu.nvml import GpuReading
 from executors.machine.host import Disk
 from executors.text import numbers
 from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.context import BOUNDS, Services
+from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import produces
 from ringrift_cluster.api.reads import read_state
@@ -32,7 +32,7 @@ from ringrift_cluster.monitoring.alarms import all_alarms
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
 from statemachine.alarms.learning import last_metrics
-from statemachine.evaluation.elo import champion_among, table_of
+from statemachine.evaluation.elo import champion_among, config_results
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
@@ -44,11 +44,11 @@ from statemachine.tallies import ConfigResults
 router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 
 #: Maximum number of configs whose ratings are fitted for a scrape.
-RATED_CONFIGS = 64
+MAX_RATED_CONFIGS = 64
 #: Timeout for reading the cluster state, after which a scrape omits cluster metrics. Prometheus waits 10 seconds.
-READ_S = 3.0
+STATE_READ_TIMEOUT_S = 3.0
 #: Fields of `psutil.cpu_times()` that count as busy time.
-_BUSY = ("user", "nice", "system", "irq", "softirq", "steal")
+_BUSY_CPU_FIELDS = ("user", "nice", "system", "irq", "softirq", "steal")
 _CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
 
 
@@ -77,7 +77,7 @@ def labelled(name: str, help_text: str, label: str, values: Mapping[str, float])
     return family
 
 
-def of_cluster(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
+def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
     """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
     work = overview.work_by_status
     jobs = overview.live_jobs_by_type
@@ -137,7 +137,7 @@ def of_cluster(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def of_learning(training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
+def learning_metrics(training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
     """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
     losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
     for config, metrics in training_metrics.items():
@@ -154,7 +154,7 @@ def of_learning(training_metrics: Mapping[str, Mapping[str, str]], alarms: Colle
     )
 
 
-def of_ratings(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
+def rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
     """Return the rating metrics of each config's champion."""
     labels = ["config", "board_type", "num_players"]
     best = GaugeMetricFamily("ringrift_best_elo", "Elo rating of the champion model", labels=labels)
@@ -174,7 +174,7 @@ def of_ratings(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
     return iter((best, uncertainty, games))
 
 
-def of_node(services: Services) -> Iterator[Metric]:
+def node_metrics(services: Services) -> Iterator[Metric]:
     """Yield the metrics of this node's replica and process."""
     status = services.replica.status()
     agent = services.agent()
@@ -214,11 +214,11 @@ def of_node(services: Services) -> Iterator[Metric]:
             yield gauge(name, "Internal gauge of this node", value)
 
 
-def of_machine(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
+def machine_metrics(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
     """Yield resource metrics for this node's whole machine, including usage by other processes."""
     memory, times = psutil.virtual_memory(), psutil.cpu_times()
     yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
-    busy_s = sum(getattr(times, part, 0.0) for part in _BUSY)
+    busy_s = sum(getattr(times, part, 0.0) for part in _BUSY_CPU_FIELDS)
     yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", busy_s)
     yield gauge("machine_memory_bytes", "Total memory of the machine", memory.total)
     yield gauge("machine_memory_available_bytes", "Memory available to processes", memory.available)
@@ -229,7 +229,7 @@ def of_machine(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
     )
 
 
-def of_gpus(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
+def gpu_metrics(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
     """Yield metrics for this node's GPUs, labelled by UUID. Values that a GPU does not report are omitted."""
 
     def each(name: str, help_text: str, value: Callable[[Telemetry], float | None]) -> Metric:
@@ -265,7 +265,7 @@ def _ratio(percent: int | None) -> float | None:
     return None if percent is None else percent / 100
 
 
-def of_routes(services: Services) -> Iterator[Metric]:
+def request_metrics(services: Services) -> Iterator[Metric]:
     """Yield HTTP request counts by route and status, and request latencies."""
     requests = CounterMetricFamily("ringrift_api_requests", "HTTP requests served", labels=["method", "path", "status"])
     latencies = HistogramMetricFamily("ringrift_api_seconds", "HTTP request latency", labels=["method", "path"])
@@ -275,7 +275,7 @@ def of_routes(services: Services) -> Iterator[Metric]:
             requests.add_metric([*labels, str(status)], count)
         buckets: list[tuple[str, float]] = []
         cumulative_count = 0
-        for bound_s, count in zip((*map(str, BOUNDS), "+Inf"), meter.buckets, strict=True):
+        for bound_s, count in zip((*map(str, LATENCY_BUCKETS_S), "+Inf"), meter.buckets, strict=True):
             cumulative_count += count
             buckets.append((bound_s, cumulative_count))
         latencies.add_metric(labels, buckets, meter.seconds)
@@ -299,34 +299,36 @@ async def metrics(call: CurrentCall) -> Response:
     services = call.services
     registry = CollectorRegistry(auto_describe=False)
     families = (
-        *await _of_state(call),
-        *of_node(services),
-        *of_machine(await services.files.blobs.run(_disk_of, services.files.blobs.root), services.files.disk_floor),
-        *of_gpus(services.gpus()),
-        *of_routes(services),
+        *await _state_metrics(call),
+        *node_metrics(services),
+        *machine_metrics(
+            await services.files.blobs.run(_disk_usage, services.files.blobs.root), services.files.disk_floor
+        ),
+        *gpu_metrics(services.gpus()),
+        *request_metrics(services),
     )
     registry.register(Scrape(families))
     return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
 
-async def _of_state(call: Call) -> tuple[Metric, ...]:
+async def _state_metrics(call: Call) -> tuple[Metric, ...]:
     """Return the metrics derived from the cluster state, or none if the state cannot be read."""
 
     def ask(state: State) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
         overview = queries.overview(state)
-        rated_configs = list(overview.champions)[:RATED_CONFIGS]
+        rated_configs = list(overview.champions)[:MAX_RATED_CONFIGS]
         training_metrics = {name: last_metrics(state, name) for name in rated_configs}
-        return overview, all_alarms(state), [table_of(state, name) for name in rated_configs], training_metrics
+        return overview, all_alarms(state), [config_results(state, name) for name in rated_configs], training_metrics
 
     try:
-        async with asyncio.timeout(READ_S):
+        async with asyncio.timeout(STATE_READ_TIMEOUT_S):
             overview, alarms, tables, training_metrics = await read_state(call, ask, View())
     except (ReplicaError, TimeoutError):
         return ()
     ratings = {table.config: await call.services.ratings.of(table) for table in tables}
-    return (*of_cluster(overview, alarms), *of_learning(training_metrics, alarms), *of_ratings(ratings))
+    return (*cluster_metrics(overview, alarms), *learning_metrics(training_metrics, alarms), *rating_metrics(ratings))
 
 
-def _disk_of(directory: Path) -> Disk:
+def _disk_usage(directory: Path) -> Disk:
     usage = shutil.disk_usage(directory)
     return Disk(usage.free, usage.total)

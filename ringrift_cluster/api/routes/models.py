@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from executors.jobs.templates import seed_of
-from ringrift_cluster.api.admission.players import Roster, named_model, short_names
+from executors.jobs.templates import seed_for_work
+from ringrift_cluster.api.admission.players import Roster, resolve_model, short_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, page_of, read_state
+from ringrift_cluster.api.reads import check_status, paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
@@ -30,12 +30,12 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.models import KeepModel, PromoteModel, ReproduceModel, RollbackModel
 from statemachine.errors import Code
 from statemachine.evaluation.abtests import difference
-from statemachine.evaluation.samples import sample_of
+from statemachine.evaluation.samples import build_sample
 from statemachine.models import lineage, reproductions
 from statemachine.models.registry import model_of
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
-from statemachine.tallies import flipped, games_of, score_of
+from statemachine.tallies import flipped, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 from statemachine.work import project_versions
 
@@ -48,7 +48,7 @@ MAX_OPPONENTS = 30
 def listing(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
     """List models, newest first."""
     check_status(query.status, ModelStatus)
-    models, after = page_of(
+    models, after = paginate(
         state.models, query, lambda model: query.config in ("", model.config) and query.status in ("", model.status)
     )
     return ModelList(models, dict(state.index.champions), after)
@@ -62,11 +62,11 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     `derivation` field records the code, parameters, games and machine time used to train the model. This record is kept
     even after the code and games are deleted.
     """
-    model = state.models[named_model(state, digest, query.config)]
-    derivation = lineage.of_model(state, model.digest)
+    model = state.models[resolve_model(state, digest, query.config)]
+    derivation = lineage.model_lineage(state, model.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (model_of(test.spec.opponent) for test in gauntlets)
-    opponent_results = _met(state, model)
+    opponent_results = _opponent_results(state, model)
     names = short_names(
         state,
         (model.digest, model.parent, *opponents, *(model_of(opponent.player) for opponent in opponent_results)),
@@ -75,19 +75,19 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     return ModelView(model, gauntlets, derivation, names, reproductions.missing(state, model), opponent_results)
 
 
-def _met(state: State, model: Model) -> list[Opponent]:
+def _opponent_results(state: State, model: Model) -> list[Opponent]:
     """Return a model's results against its most frequent opponents, whichever search settings it played with."""
     standings = state.index.standings.get(state.index.game_of(model.config), {})
     # Each key contains both players, so the many unrelated pairs can be skipped cheaply.
     pairings = [standings[key] for key in standings if model.digest in key and standings[key].tally]
-    pairings.sort(key=lambda pairing: -games_of(pairing.tally))
+    pairings.sort(key=lambda pairing: -total_games(pairing.tally))
     opponents = []
     for pairing in pairings[:MAX_OPPONENTS]:
         result = MatchResult(pairing.a, pairing.b, pairing.tally, pairing.histogram)
         own_result = result if model_of(pairing.a) == model.digest else flipped(result)
-        elo_difference = difference(sample_of(own_result.tally, own_result.histogram), INTERVAL_ERROR)
+        elo_difference = difference(build_sample(own_result.tally, own_result.histogram), INTERVAL_ERROR)
         elo_values = (round(x, 1) for x in (elo_difference.elo, elo_difference.low, elo_difference.high))
-        opponents.append(Opponent(own_result.b, *score_of(own_result.tally), *elo_values))
+        opponents.append(Opponent(own_result.b, *wins_draws_losses(own_result.tally), *elo_values))
     return opponents
 
 
@@ -98,7 +98,7 @@ async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
     The data consists of the work item that trained the model, that item's input artifacts, and the code version. Pinned
     data is exempt from retention limits.
     """
-    model = await read_state(call, lambda state: named_model(state, body.model, body.config))
+    model = await read_state(call, lambda state: resolve_model(state, body.model, body.config))
     return await commit(call, KeepModel(model=model, keep=body.keep, reason=body.reason))
 
 
@@ -112,8 +112,8 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
     """
 
     def ask(state: State) -> tuple[Model, int, list[str]]:
-        model = state.models[named_model(state, body.model, body.config)]
-        return model, seed_of(model.work), changed_since(state, model)
+        model = state.models[resolve_model(state, body.model, body.config)]
+        return model, seed_for_work(model.work), reproduction_differences(state, model)
 
     model, seed, notes = await read_state(call, ask)
     # Derive the suffix from the request ID so that a retried request gets the same work item ID.
@@ -124,9 +124,9 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
     return Remade(name, outcome.result["status"], notes, outcome.index)
 
 
-def changed_since(state: State, model: Model) -> list[str]:
+def reproduction_differences(state: State, model: Model) -> list[str]:
     """Return one message for each way in which retraining a model would differ from the original training job."""
-    origin = lineage.maker_of(state, model)
+    origin = lineage.find_producer(state, model)
     if origin is None:
         return []
     work, job = origin
@@ -135,7 +135,7 @@ def changed_since(state: State, model: Model) -> list[str]:
     notes = []
     if setting is not None and setting.at_ms > job.granted_at_ms:
         notes.append(f"template/{name} has changed since the original job; the current template will be used")
-    if template is not None and not job.version and (version := project_versions.run_by(state, job)):
+    if template is not None and not job.version and (version := project_versions.job_code_version(state, job)):
         notes.append(f"the job will use the code installed on its node; the original job used {version}")
     return notes
 

@@ -12,7 +12,7 @@ from executors.agent.artifacts.orphans import OrphanHolder
 from executors.storage.store import BlobError
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import too_early
+from ringrift_cluster.api.feature_levels import feature_level_errors
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all, record_act
@@ -29,7 +29,7 @@ from ringrift_cluster.protocol.orphans import (
 )
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
-from statemachine.replica import on_behalf
+from statemachine.replica import caller_authorization
 
 router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
@@ -56,7 +56,7 @@ async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcome
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
     to their artifact stores.
     """
-    for reason in (await too_early(call, body.files[:1])).values():
+    for reason in (await feature_level_errors(call, body.files[:1])).values():
         raise Problem(Code.INVALID, reason)
     return await commit_all(call, body.files)
 
@@ -72,7 +72,7 @@ async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
         raise Problem(Code.NOT_FOUND, f"this node manages no orphaned files for {body.holder!r}; see GET /sync/orphans")
     await record_act(call, "purge orphans", body.holder)
     # The node uses its own token, not the caller's, to verify that the files are unregistered.
-    on_behalf.set("")
+    caller_authorization.set("")
     with _bucket_errors():
         return PurgedOrphans(await holder.purge(body.digests))
 

@@ -7,11 +7,11 @@ from fastapi import APIRouter, Response
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request, is_other_node
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, page_of, read_state
+from ringrift_cluster.api.reads import check_status, paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
 from ringrift_cluster.diagnostics.why import Reasons
-from ringrift_cluster.protocol.base import Outcome, View, answer_from
+from ringrift_cluster.protocol.base import Outcome, View, build_response
 from ringrift_cluster.protocol.peers import (
     DrainedGpu,
     GpuList,
@@ -89,7 +89,7 @@ router = APIRouter(tags=["peers"], route_class=ApiRoute)
 def listing(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     """List all known nodes."""
     check_status(query.status, PeerStatus)
-    peers, after = page_of(state.peers, query, lambda peer: query.status in ("", peer.status))
+    peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
     alive = state.index.peers_by_status[PeerStatus.ALIVE]
     return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
 
@@ -106,7 +106,7 @@ async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
             return GpuUses([])  # An SSH host has no agent to query.
         return as_response(await forward_request(call, peer_id, ForwardedRequest("GET", f"/peers/{peer_id}/gpus")))
     uses = [
-        answer_from(
+        build_response(
             GpuUse, telemetry, telemetry.gpu, telemetry.reading, gpu=telemetry.gpu.uuid, jobs=dict(telemetry.jobs)
         )
         for telemetry in call.services.gpus()
@@ -125,7 +125,7 @@ def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
         )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize(state, peer_id, last_copies.on_node(state, peer_id))
-    return PeerView(peer, jobs, Reasons(state).of_node(peer), copies)
+    return PeerView(peer, jobs, Reasons(state).explain_node(peer), copies)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))

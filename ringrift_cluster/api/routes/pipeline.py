@@ -51,17 +51,17 @@ def pipeline(state: State, key: str, config: GameConfig, reasons: Reasons) -> Pi
     names = ["selfplay", *(step.name for step in config.steps), "training", "evaluation"]
     if not queries.champion(state, key):
         names = ["initial", *names]
-    return Pipeline(key, [_stage(state, key, config, name, reasons) for name in names])
+    return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names])
 
 
-def _stage(state: State, key: str, config: GameConfig, name: str, reasons: Reasons) -> StageView:
+def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: Reasons) -> StageView:
     running = sum(state.index.open_items(name, key, status) for status in LIVE_WORK)
     pending = state.index.open_items(name, key, WorkStatus.PENDING)
     if running:
         summary = f"{running} running"
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
-        summary = f"{first_item}: {reasons.of_item(state.work[first_item]).sentence}"
+        summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"
     else:
         summary = idle_stage(state, key, config, name)
     # Keep only the first line of a job's error output, which summarizes the failure.

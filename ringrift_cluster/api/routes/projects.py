@@ -80,9 +80,9 @@ async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
 
     def change(state: State) -> tuple[str, ProjectVersions]:
         old = state.project(body.project) or ProjectVersions((body.version,), body.version.digest, body.checkout)
-        return body.project, with_version(old, body.version, versions.needed(state))
+        return body.project, with_version(old, body.version, versions.required_versions(state))
 
-    return await _change(call, change, body.request_id)
+    return await _commit_versions(call, change, body.request_id)
 
 
 @router.post("/projects/select", dependencies=[ADMIN])
@@ -96,16 +96,18 @@ async def select(call: CurrentCall, body: Body[Selection]) -> Selected:
         project, version = versions.find(state, body.version, body.project)
         return project, state.projects()[project].choose(version.digest)
 
-    return await _change(call, change, body.request_id)
+    return await _commit_versions(call, change, body.request_id)
 
 
-async def _change(call: Call, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str) -> Selected:
+async def _commit_versions(
+    call: Call, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str
+) -> Selected:
     """Commit the project versions that `change` returns, failing if another client modifies them concurrently."""
 
     def ask(state: State) -> tuple[str, ProjectVersions, str, str, int]:
         project, new_versions = change(state)
         setting, old_versions = state.settings.get(f"project/{project}"), state.project(project)
-        error = versions.problem_with(state, project, new_versions)
+        error = versions.version_list_error(state, project, new_versions)
         return (
             project,
             new_versions,
@@ -127,5 +129,5 @@ async def _change(call: Call, change: Callable[[State], tuple[str, ProjectVersio
     )
     outcome = await commit_once(call, command, request_id)
     selected = new_versions.find(new_versions.selected)
-    assert selected is not None  # `problem_with` has verified that the version exists.
+    assert selected is not None  # `version_list_error` has verified that the version exists.
     return Selected(project, selected, previous, outcome.index)

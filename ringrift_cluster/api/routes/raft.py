@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.openapi import consumes, produces
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.base import answer_from
+from ringrift_cluster.protocol.base import build_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.voters import Leader, RaftStatus
 from ringrift_cluster.raft.options import RaftLimits
@@ -29,7 +29,7 @@ feed_router = APIRouter(tags=["feed"], route_class=ApiRoute)
 MSGPACK = "application/msgpack"
 
 
-class Passed(Response):
+class DelegatedResponse(Response):
     """A response that delegates to another ASGI application and lets it recheck the caller's token."""
 
     def __init__(self, app: AsgiApp, admitted: Callable[[], bool]) -> None:
@@ -73,11 +73,11 @@ class Passed(Response):
         "no_leader",
     ),
 )
-async def passed(call: CurrentCall) -> Passed:
+async def passed(call: CurrentCall) -> DelegatedResponse:
     """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
-    return Passed(call.services.links.feed, call.admitted)
+    return DelegatedResponse(call.services.links.feed, call.admitted)
 
 
 router = APIRouter(tags=["raft"], route_class=ApiRoute)
@@ -173,7 +173,7 @@ def health(status: ReplicaStatus) -> str:
 async def status(call: CurrentCall) -> RaftStatus:
     """Get a summary of the Raft consensus status."""
     replica_status = call.services.replica.status()
-    return answer_from(
+    return build_response(
         RaftStatus,
         replica_status,
         raft_enabled=True,

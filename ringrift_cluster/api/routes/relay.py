@@ -19,19 +19,19 @@ from ringrift_cluster.api.forward import (
     ForwardedResponse,
     as_framed_response,
     as_response,
-    ask_directly,
     forward_request,
+    send_directly,
     voter_addresses,
     with_deadline,
 )
 from ringrift_cluster.api.openapi import consumes, produces
-from ringrift_cluster.api.routes.voters import ask_voter
+from ringrift_cluster.api.routes.voters import query_voter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.connections.limits import TRICKLES
+from ringrift_cluster.connections.limits import HANDLES_BODY_TIMEOUT
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.relay import Answered, ChannelRow, RelayStatus
-from ringrift_cluster.relay.server import NoAnswer, TunnelBusy, TunnelServer
+from ringrift_cluster.relay.server import NoResponse, TunnelBusy, TunnelServer
 from statemachine.errors import Code
 from statemachine.types import Id
 
@@ -39,12 +39,12 @@ log = logging.getLogger("ringrift.relay")
 
 router = APIRouter(tags=["relay"], route_class=ApiRoute)
 
-STATUS_S = 3.0
+STATUS_TIMEOUT_S = 3.0
 #: Overall timeout for a relayed health, readiness, status or metrics request.
-LOOK_S = 30.0
+RELAY_TIMEOUT_S = 30.0
 
 
-def _tunnel(call: Call) -> TunnelServer:
+def _require_tunnel_server(call: Call) -> TunnelServer:
     tunnel = call.services.links.tunnel_server
     if tunnel is None:
         raise Problem(Code.NOT_FOUND, "this node is not a voter; only voters accept relay channels")
@@ -71,7 +71,7 @@ async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
     Every follower opens a channel. The voter sends requests through it as frames, and the follower responds to each
     with `POST /relay/answers/ID`.
     """
-    tunnel = _tunnel(call)
+    tunnel = _require_tunnel_server(call)
     if call.header(b"user-agent").startswith("Mozilla/"):
         # Any web page can make a browser send this GET request, which would replace the node's real channel.
         raise Problem("other_site", "only nodes can open a relay channel; browser requests are rejected")
@@ -95,12 +95,12 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
     The request body is a sequence of frames: the response headers, then the response body in chunks, with keepalive
     frames while there is no data. The transfer ends when the original client stops reading.
     """
-    tunnel = _tunnel(call)
-    call.scope[TRICKLES] = call.closes = True
+    tunnel = _require_tunnel_server(call)
+    call.scope[HANDLES_BODY_TIMEOUT] = call.close_connection = True
     try:
-        if await tunnel.receive_answer(answer_id, call.caller.peer, call.receive, call.admitted):
+        if await tunnel.receive_response(answer_id, call.caller.peer, call.receive, call.admitted):
             return Answered(True)
-    except (NoAnswer, BrokenFrame) as error:
+    except (NoResponse, BrokenFrame) as error:
         raise Problem(Code.INVALID, str(error)) from None
     raise Problem(Code.NOT_FOUND, f"no pending request is waiting for response {answer_id!r}")
 
@@ -126,7 +126,7 @@ async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedRespon
     """
     if not body.framed:
         return as_response(await forward_request(call, body.node_id, body.request))
-    response = await ask_directly(call, body.node_id, body.request)
+    response = await send_directly(call, body.node_id, body.request)
     if response is None:
         raise Problem("no_channel", f"node {body.node_id!r} has no open channel to this voter")
     return as_framed_response(response)
@@ -144,14 +144,17 @@ async def status(call: CurrentCall, query: Query[Whom]) -> RelayStatus:
     """
     services = call.services
     own_node_id = services.replica.status().node_id
-    channels = _rows(services.links.tunnel_server, own_node_id)
+    channels = _channel_rows(services.links.tunnel_server, own_node_id)
     other_voters = (
         {}
         if query.local
         else {voter_id: url for voter_id, url in voter_addresses(call).items() if voter_id != own_node_id}
     )
     responses = await asyncio.gather(
-        *(ask_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_S) for url in other_voters.values())
+        *(
+            query_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_TIMEOUT_S)
+            for url in other_voters.values()
+        )
     )
     for response in responses:
         channels += response.channels if response is not None else []
@@ -160,7 +163,7 @@ async def status(call: CurrentCall, query: Query[Whom]) -> RelayStatus:
     return RelayStatus(channels, unreachable, services.links.channel() if services.links.channel is not None else None)
 
 
-def _rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
+def _channel_rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
     if tunnel is None:
         return []
     return [
@@ -171,7 +174,7 @@ def _rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
     ]
 
 
-def _looking_at(what: Literal["health", "ready", "status", "metrics"], summary: str) -> None:
+def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summary: str) -> None:
     @router.get(
         f"/relay/{{node_id:any}}/{what}",
         summary=summary,
@@ -186,14 +189,14 @@ def _looking_at(what: Literal["health", "ready", "status", "metrics"], summary: 
         """Any node can relay this request, for monitoring tools that can select a target node only by URL path."""
         request = ForwardedRequest("GET", f"/{what}")
         try:
-            async with asyncio.timeout(LOOK_S):
+            async with asyncio.timeout(RELAY_TIMEOUT_S):
                 response = await forward_request(call, node_id, request)
         except TimeoutError:
-            raise Problem("unreachable", f"node {node_id!r} did not respond within {LOOK_S:g} s") from None
-        return as_response(with_deadline(response, LOOK_S))
+            raise Problem("unreachable", f"node {node_id!r} did not respond within {RELAY_TIMEOUT_S:g} s") from None
+        return as_response(with_deadline(response, RELAY_TIMEOUT_S))
 
 
-_looking_at("health", "Check whether another node's process is alive")
-_looking_at("ready", "Check whether another node is ready to serve requests")
-_looking_at("status", "Get the cluster status as seen by another node")
-_looking_at("metrics", "Get another node's Prometheus metrics")
+_add_relay_route("health", "Check whether another node's process is alive")
+_add_relay_route("ready", "Check whether another node is ready to serve requests")
+_add_relay_route("status", "Get the cluster status as seen by another node")
+_add_relay_route("metrics", "Get another node's Prometheus metrics")

@@ -35,7 +35,7 @@ async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
     """
     view = View(consistency=Consistency.LINEARIZABLE)
     artifacts = await read_state(call, lambda state: _candidates(state, body), view)
-    command = RemoveArtifacts(body.reason or "removed by an operator", _digests(artifacts, body))
+    command = RemoveArtifacts(body.reason or "removed by an operator", _resolve_digests(artifacts, body))
     return await commit_once(call, command, body.request_id)
 
 
@@ -47,7 +47,7 @@ def _candidates(state: State, body: FileRemoval) -> list[Artifact]:
     ]
 
 
-def _digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str, ...]:
+def _resolve_digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str, ...]:
     """Resolve each file name or digest prefix in the request to exactly one digest."""
     sorted_digests = sorted(artifact.digest for artifact in artifacts)
     imported: dict[str, list[str]] = {}

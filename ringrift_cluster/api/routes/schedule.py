@@ -9,7 +9,7 @@ from itertools import islice
 from fastapi import APIRouter
 
 from executors.engines import modes as engine_modes
-from executors.jobs.templates import board_of
+from executors.jobs.templates import parse_config_key
 from ringrift_cluster.api.dependencies import READ, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
@@ -25,18 +25,26 @@ from ringrift_cluster.protocol.schedule import (
     Schedule,
 )
 from ringrift_cluster.scheduler.curriculum import LearningProgress, progress
-from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
-from ringrift_cluster.scheduler.gpu_sharing import most_jobs, target_jobs
-from ringrift_cluster.scheduler.node_cache import nodes_of
+from ringrift_cluster.scheduler.fair_share import (
+    Balance,
+    Priority,
+    RunningUsage,
+    ShareTracker,
+    config_shares,
+    priorities,
+)
+from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs
+from ringrift_cluster.scheduler.node_cache import node_cache_for
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.evaluation.elo import target_reached
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 
-#: Diversity is computed over up to `LATEST` recent self-play jobs, found among the newest `SCANNED` jobs.
-LATEST = 1_000
-SCANNED = 5_000
+#: Diversity is computed over up to `DIVERSITY_SAMPLE_JOBS` recent self-play jobs, found among the newest
+#: `MAX_SCANNED_JOBS` jobs.
+DIVERSITY_SAMPLE_JOBS = 1_000
+MAX_SCANNED_JOBS = 5_000
 
 router = APIRouter(tags=["schedule"], route_class=ApiRoute)
 
@@ -47,7 +55,7 @@ def schedule(state: CurrentState, query: Query[View]) -> Schedule:
 
     The values are computed from the cluster state by the same functions that queue and schedule work.
     """
-    return schedule_of(state)
+    return build_schedule(state)
 
 
 @router.get("/schedule/nodes", dependencies=[READ])
@@ -59,23 +67,23 @@ def ranking(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
     return NodeRanking(ranked_nodes(state, query.work_type, query.config))
 
 
-def schedule_of(state: State) -> Schedule:
+def build_schedule(state: State) -> Schedule:
     """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
     progress_by_config = {key: progress(state, key) for key, config in state.configs().items() if config.enabled}
     priority_by_config = priorities(state, progress_by_config)
-    nodes = nodes_of(state)
+    nodes = node_cache_for(state)
     nodes.refresh(state)
-    balance = Balance(state, Running(jobs), parts(priority_by_config))
-    max_jobs = most_jobs(state)
+    balance = Balance(state, RunningUsage(jobs), config_shares(priority_by_config))
+    max_jobs = max_jobs_per_gpu(state)
     return Schedule(
         kinds=[
-            KindShare(kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _part(used, kinds))
+            KindShare(kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _usage_fraction(used, kinds))
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
         ],
-        configs=_configs(state, balance, progress_by_config, priority_by_config, nodes.time),
-        nodes=_nodes(state),
+        configs=_config_shares(state, balance, progress_by_config, priority_by_config, nodes.time),
+        nodes=_node_targets(state),
         jobs_per_gpu={
             name: min(max_jobs(name), state.limits.jobs_per_gpu)
             for name in sorted({gpu.name for peer in state.peers.values() for gpu in peer.facts.gpus})
@@ -96,14 +104,14 @@ def schedule_of(state: State) -> Schedule:
     )
 
 
-def _configs(
+def _config_shares(
     state: State,
     balance: Balance,
     progress_by_config: Mapping[str, LearningProgress],
     priority_by_config: Mapping[str, Priority],
     time: Callable[[str], float],
 ) -> list[ConfigShare]:
-    target_shares = parts(priority_by_config)
+    target_shares = config_shares(priority_by_config)
     target_total = sum(target_shares.values())
     usage = Counter[str]()
     for (_, kind), configs in balance.configs.items():
@@ -133,12 +141,12 @@ def _configs(
     ]
 
 
-def _part(value: float, claims: Claims) -> float:
+def _usage_fraction(value: float, claims: ShareTracker) -> float:
     """Return `value` as a fraction of the total usage."""
     return round(value / max(sum(claims.used.values()), 1.0), 4)
 
 
-def _nodes(state: State) -> list[NodeTarget]:
+def _node_targets(state: State) -> list[NodeTarget]:
     """Return each node's target and current job counts. The target is the maximum over all enabled configs."""
     targets: Counter[str] = Counter()
     for needs in {state.needs_of(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
@@ -148,9 +156,11 @@ def _nodes(state: State) -> list[NodeTarget]:
 
 def _diversity(state: State) -> Diversity:
     """Summarize the variety of settings in recent self-play jobs, weighted by the number of games."""
-    latest = (job for job in islice(reversed(state.jobs.values()), SCANNED) if job.actual is Actual.SUCCEEDED)
-    jobs = list(islice((job for job in latest if job.work_type == "selfplay" and job.work in state.work), LATEST))
-    played = [_played(state, job) for job in jobs]
+    latest = (job for job in islice(reversed(state.jobs.values()), MAX_SCANNED_JOBS) if job.actual is Actual.SUCCEEDED)
+    jobs = list(
+        islice((job for job in latest if job.work_type == "selfplay" and job.work in state.work), DIVERSITY_SAMPLE_JOBS)
+    )
+    played = [_params_and_games(state, job) for job in jobs]
     return Diversity(
         jobs=len(jobs),
         boards=_shares((params.get("board", "none"), games) for params, games in played),
@@ -161,12 +171,12 @@ def _diversity(state: State) -> Diversity:
     )
 
 
-def _played(state: State, job: Job) -> tuple[dict[str, str], int]:
+def _params_and_games(state: State, job: Job) -> tuple[dict[str, str], int]:
     """Return the parameters that a job used and the number of games that it played."""
     spec = state.work[job.work].spec
     template = state.template(spec.template)
-    params = {**(template.defaults if template else {}), **spec.params, **board_of(spec.config)}
-    engine = engine_modes.played(template.argv if template else (), params)
+    params = {**(template.defaults if template else {}), **spec.params, **parse_config_key(spec.config)}
+    engine = engine_modes.effective_engine(template.argv if template else (), params)
     return {**params, **({"engine": engine} if engine else {})}, job.counts.get("games", 0)
 
 

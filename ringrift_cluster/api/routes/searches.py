@@ -10,17 +10,17 @@ from msgspec.structs import replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import nearest
-from ringrift_cluster.api.admission.work import completed, misfits, to_command
+from ringrift_cluster.api.admission.work import template_errors, to_command, with_config_defaults
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import level_sentence
-from ringrift_cluster.api.reads import page_of, read_state, unknown_config
+from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.reads import paginate, read_state, unknown_config
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, id_of
+from ringrift_cluster.api.writes import commit, new_resource_id
 from ringrift_cluster.controllers.evaluation.pairings import group_games
 from ringrift_cluster.controllers.experiments.heuristics import evaluation_of
-from ringrift_cluster.controllers.experiments.searches import SCORE, file_item, params_of
-from ringrift_cluster.protocol.base import Outcome, answer_from, as_text
+from ringrift_cluster.controllers.experiments.searches import SCORE, evaluation_params, file_item
+from ringrift_cluster.protocol.base import Outcome, as_text, build_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import dimension
 from ringrift_cluster.protocol.searches import (
@@ -39,7 +39,7 @@ from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
-from statemachine.experiments.searches import FAILED, evaluation_name, named
+from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
 from statemachine.types import Dimension
@@ -64,11 +64,11 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
     job template reads these parameters as `{name}`. Repeating the same request with the same search ID has no effect.
     """
-    name = id_of(call, body.search_id, "search")
+    name = new_resource_id(call, body.search_id, "search")
     space = tuple(dimension(key, parameter) for key, parameter in body.space.items())
     evaluation = _evaluation(body, name)
     if body.key:
-        space, evaluation = await read_state(call, lambda state: _of_heuristic(state, name, body, space))
+        space, evaluation = await read_state(call, lambda state: _heuristic_search(state, name, body, space))
     elif not space:
         message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
         raise Problem(Code.INVALID, message)
@@ -90,7 +90,7 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     return await commit(call, command)
 
 
-def _of_heuristic(
+def _heuristic_search(
     state: State, name: str, body: SearchStart, space: tuple[Dimension, ...]
 ) -> tuple[tuple[Dimension, ...], AddWork]:
     """Return the search space and the evaluation work item for tuning the weights of a config's heuristic."""
@@ -100,10 +100,10 @@ def _of_heuristic(
     if config is None:
         raise unknown_config(body.key, state.configs())
     if level < heuristics.LEVEL:
-        message = f"tuning the weights of a heuristic {level_sentence(heuristics.LEVEL, level)}"
+        message = f"tuning the weights of a heuristic {level_required_message(heuristics.LEVEL, level)}"
         raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
-    space = space or heuristic_weights.known(template.argv if template else ())
+    space = space or heuristic_weights.search_space(template.argv if template else ())
     if not space:
         message = f"the heuristic weights of template {config.gate.stage.template!r} are unknown; list them in `space`"
         raise Problem(Code.INVALID, message)
@@ -120,25 +120,27 @@ async def _check_evaluation(call: Call, search: StartSearch) -> None:
         return
     item = search.evaluation
     sample_params = {parameter.name: parameter.choices[0] if parameter.choices else "0" for parameter in search.space}
-    if errors := await misfits(call, [completed(state, replace(item, params=params_of(item, sample_params)))]):
+    if errors := await template_errors(
+        call, [with_config_defaults(state, replace(item, params=evaluation_params(item, sample_params)))]
+    ):
         raise Problem(Code.INVALID, errors[0])
 
 
-def _test_of(state: State, search: Search) -> str:
+def _abtest_id(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
     item = state.work.get(file_item(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
-    return heuristics.plan_of(job.outputs[0].digest) if job is not None and job.outputs else ""
+    return heuristics.plan_name(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
-def state_of(row: Search, detailed: bool, test_id: str = "") -> SearchState:
+def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
     """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
     unreported_status = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
     candidates = [
         Candidate(
             number,
-            named(search, parameters),
+            parameters_by_name(search, parameters),
             float(value) if value not in ("", FAILED) else None,
             "told" if value not in ("", FAILED) else value or unreported_status,
             evaluation_name(search.search, row.generation, number) if search.evaluation else "",
@@ -146,12 +148,14 @@ def state_of(row: Search, detailed: bool, test_id: str = "") -> SearchState:
         for number, (parameters, value) in enumerate(zip(row.candidates, row.values, strict=True))
         if detailed
     ]
-    return answer_from(
+    return build_response(
         SearchState,
         row,
         search,
         search_id=search.search,
-        best=Best(float(best.value), named(search, best.candidate), best.generation, best.source) if best else None,
+        best=Best(float(best.value), parameters_by_name(search, best.candidate), best.generation, best.source)
+        if best
+        else None,
         candidates=candidates,
         test_id=test_id,
     )
@@ -164,13 +168,13 @@ def status(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
     If `search_id` is set, the response contains only that search, including the candidates of its current generation.
     """
     if query.search_id:
-        search = _search(state, query.search_id)
-        return SearchList([state_of(search, detailed=True, test_id=_test_of(state, search))], "")
-    searches, after = page_of(state.searches, query, lambda search: True)
-    return SearchList([state_of(search, detailed=False) for search in searches], after)
+        search = _require_search(state, query.search_id)
+        return SearchList([search_view(search, detailed=True, test_id=_abtest_id(state, search))], "")
+    searches, after = paginate(state.searches, query, lambda search: True)
+    return SearchList([search_view(search, detailed=False) for search in searches], after)
 
 
-def _search(state: State, name: str) -> Search:
+def _require_search(state: State, name: str) -> Search:
     search = state.searches.get(name)
     if search is None:
         raise Problem(Code.NOT_FOUND, f"unknown search {name!r}{nearest(name, reversed(state.searches))}")
@@ -211,13 +215,13 @@ async def apply(call: CurrentCall, body: Body[SearchApply]) -> Outcome:
 
     Other parameters in the setting are preserved.
     """
-    command = await read_state(call, lambda state: _change(state, body))
+    command = await read_state(call, lambda state: _apply_command(state, body))
     return await commit(call, command)
 
 
-def _change(state: State, body: SearchApply) -> ChangeSetting:
+def _apply_command(state: State, body: SearchApply) -> ChangeSetting:
     """Build the command that writes a search's best parameters to a setting."""
-    search = _search(state, body.search_id)
+    search = _require_search(state, body.search_id)
     setting = state.settings.get(body.setting)
     if setting is None:
         raise Problem(Code.NOT_FOUND, f"unknown setting {body.setting!r}")
@@ -229,6 +233,6 @@ def _change(state: State, body: SearchApply) -> ChangeSetting:
         target = target.setdefault(key, {}) if isinstance(target, dict) else None
     if not isinstance(target, dict):
         raise Problem(Code.INVALID, f"setting {body.setting!r} has no object at {body.path!r}")
-    target |= named(search.spec, search.best.candidate)
+    target |= parameters_by_name(search.spec, search.best.candidate)
     text = msgspec.json.encode(value).decode()
     return ChangeSetting(body.setting, text, expected_version=setting.version, by=f"search {body.search_id}")

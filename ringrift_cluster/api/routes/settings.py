@@ -8,13 +8,13 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Raw
 
-from executors.drivers.ssh.address import address_of
+from executors.drivers.ssh.address import host_address
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import nearest
 from ringrift_cluster.api.admission import setting_names, versions
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import level_sentence
+from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
@@ -38,7 +38,7 @@ from statemachine.state import State
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 
 
-def view_of(setting: Setting, level: int) -> SettingView:
+def setting_view(setting: Setting, level: int) -> SettingView:
     """Return the API view of a setting, with defaults filled in for omitted fields.
 
     Only fields that exist at feature level `level` are included, so that any node accepts the value if it is written
@@ -50,7 +50,7 @@ def view_of(setting: Setting, level: int) -> SettingView:
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
-def default_of(name: str, level: int) -> SettingView | None:
+def default_view(name: str, level: int) -> SettingView | None:
     """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
@@ -71,20 +71,20 @@ async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
     stored_settings, level = await read_state(call, ask, query)
     stored_names = {setting.name for setting in stored_settings}
     defaults = [
-        default for name in settings_codec.GROUPS if name not in stored_names and (default := default_of(name, level))
+        default for name in settings_codec.GROUPS if name not in stored_names and (default := default_view(name, level))
     ]
-    return SettingList([*defaults, *(view_of(setting, level) for setting in stored_settings)])
+    return SettingList([*defaults, *(setting_view(setting, level) for setting in stored_settings)])
 
 
 @router.get("/settings/{name:any}", dependencies=[READ])
 def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
     """Get a cluster setting."""
     setting, level = state.settings.get(name), state.cluster.feature_level
-    view = view_of(setting, level) if setting else default_of(name, level)
+    view = setting_view(setting, level) if setting else default_view(name, level)
     if view is None:
         group = name.partition("/")[0]
         if group in settings_codec.GROUPS and (required_level := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
-            raise Problem(Code.NOT_FOUND, f"the setting {name} {level_sentence(required_level, level)}")
+            raise Problem(Code.NOT_FOUND, f"the setting {name} {level_required_message(required_level, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
             raise Problem(
@@ -120,12 +120,12 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
-        errors = templates.validate(decoded) or await asyncio.to_thread(output_patterns.slow, decoded)
+        errors = templates.validate(decoded) or await asyncio.to_thread(output_patterns.slow_pattern_errors, decoded)
         if errors:
             raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
     if isinstance(decoded, st.Host):
         try:
-            address_of(decoded)
+            host_address(decoded)
         except ValueError as error:
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
     if isinstance(decoded, GameConfig):
@@ -134,7 +134,9 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded
-        if reason := await read_state(call, lambda state: versions.problem_with(state, project, project_versions)):
+        if reason := await read_state(
+            call, lambda state: versions.version_list_error(state, project, project_versions)
+        ):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
     await check_level(call, name, decoded)
     value = settings_codec.encode(decoded)
@@ -158,7 +160,7 @@ async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
     if not settings_codec.is_removable(name, level):
         required_level = settings_codec.REMOVAL_LEVELS["controller"]
-        raise Problem(Code.INVALID, f"removing the setting {name} {level_sentence(required_level, level)}")
+        raise Problem(Code.INVALID, f"removing the setting {name} {level_required_message(required_level, level)}")
     if not stored and (reason := setting_names.name_problem(name, level)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_once(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
@@ -170,4 +172,4 @@ async def check_level(call: Call, name: str, value: msgspec.Struct) -> None:
     if (required_level := settings_codec.level_needed(name, value)) > level:
         field = later_field(value, level)
         subject = f"{field} of the setting {name}" if field else f"the setting {name}"
-        raise Problem(Code.INVALID, f"{subject} {level_sentence(required_level, level)}")
+        raise Problem(Code.INVALID, f"{subject} {level_required_message(required_level, level)}")

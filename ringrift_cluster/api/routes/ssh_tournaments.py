@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from executors.jobs import templates
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.errors import rejection_problem
-from ringrift_cluster.api.reads import page_of, read_each, read_state
+from ringrift_cluster.api.reads import paginate, read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import propose
 from ringrift_cluster.protocol.base import View, as_text
@@ -43,7 +43,7 @@ from statemachine.replica import Consistency
 from statemachine.schema.peers import SSH
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 from statemachine.types import Needs
 
 router = APIRouter(tags=["tournaments on hosts"], route_class=ApiRoute)
@@ -62,7 +62,7 @@ async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentS
     services = call.services
     at_ms, max_items = services.wall_ms(), services.limits.items
     # Parse the potentially large participant list here, because `plan` runs on the consensus thread.
-    participants = tiers_of(body)
+    participants = parse_participants(body)
     hosts, commands = await read_state(call, lambda state: plan(state, body, participants, at_ms, max_items))
     repeats = [False] * len(commands)
     if not body.dry_run:
@@ -94,8 +94,8 @@ async def status(call: CurrentCall, query: Query[SshTournamentQuery]) -> SshTour
     """
     if query.run_id:
         return await read_state(call, lambda state: tournament(state, query.run_id), query)
-    first_items, after = await read_state(call, lambda state: page_of(state.work, query, is_first), query)
-    return SshTournamentList(await read_each(call, lambda _: first_items, line), after)
+    first_items, after = await read_state(call, lambda state: paginate(state.work, query, is_first_item), query)
+    return SshTournamentList(await read_each(call, lambda _: first_items, run_summary), after)
 
 
 @router.post("/ssh_tournament/cancel", dependencies=[SUBMIT])
@@ -110,7 +110,7 @@ async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTourn
     """
     # Use a linearizable read, because the tournament may have just been added through another node.
     items, _ = await read_state(
-        call, lambda state: items_of(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
+        call, lambda state: run_items(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
     )
     open_items = [item for item in items if item.status in OPEN_WORK]
     reason, by = body.reason or f"the tournament {body.run_id} was cancelled", call.caller.name
@@ -127,7 +127,7 @@ async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTourn
 #: Maximum number of work items examined to compute a tournament's status.
 MAX_SHARDS = 10_000
 #: Maximum number of participants. Any more would produce more pairs than a tournament can have work items.
-MAX_NAMES = 256
+MAX_PARTICIPANTS = 256
 #: Keys of a job's result counts, from the perspective of the first participant.
 WON, DRAWN, LOST = "wins_a", "draws", "wins_b"
 
@@ -136,43 +136,43 @@ def work_id(run_id: str, number: int) -> str:
     return f"ssh-tournament/{run_id}/{number}"
 
 
-def _number(item: Work, name: str) -> int:
+def _int_param(item: Work, name: str) -> int:
     """Return a work item's parameter as an integer, or 0 if it is invalid. Any submitter can set arbitrary text."""
     text = item.spec.params.get(name, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 0
 
 
-def items_of(state: State, run_id: str) -> tuple[list[Work], int]:
+def run_items(state: State, run_id: str) -> tuple[list[Work], int]:
     """Return a tournament's retained work items and its total item count. Raises Problem if the run is unknown."""
     first = state.work.get(work_id(run_id, 0))
     if first is None:
         raise Problem(Code.NOT_FOUND, f"unknown tournament run {run_id!r}; its retention period may have expired")
-    return _items_after(state, first)
+    return _items_from_first(state, first)
 
 
-def _items_after(state: State, first: Work) -> tuple[list[Work], int]:
-    total = max(1, min(_number(first, "shards"), MAX_SHARDS))
+def _items_from_first(state: State, first: Work) -> tuple[list[Work], int]:
+    total = max(1, min(_int_param(first, "shards"), MAX_SHARDS))
     id_prefix = first.work.removesuffix("0")
     return [item for n in range(total) if (item := state.work.get(f"{id_prefix}{n}")) is not None], total
 
 
-def is_first(item: Work) -> bool:
+def is_first_item(item: Work) -> bool:
     """Return whether a work item is the first item of a tournament."""
-    return item.work == work_id(_run_of(item), 0)
+    return item.work == work_id(_run_id(item), 0)
 
 
-def _run_of(item: Work) -> str:
+def _run_id(item: Work) -> str:
     return item.work.removeprefix("ssh-tournament/").partition("/")[0]
 
 
-def line(state: State, first: Work) -> SshTournamentLine:
+def run_summary(state: State, first: Work) -> SshTournamentLine:
     """Summarize the tournament whose first work item is `first`."""
-    items, total = _items_after(state, first)
+    items, total = _items_from_first(state, first)
     by_status = Counter(item.status for item in items)
-    return SshTournamentLine(_run_of(first), _come_to(by_status, total), by_status[WorkStatus.COMPLETED], total)
+    return SshTournamentLine(_run_id(first), _run_status(by_status, total), by_status[WorkStatus.COMPLETED], total)
 
 
-def _come_to(by_status: Counter[WorkStatus], total: int) -> str:
+def _run_status(by_status: Counter[WorkStatus], total: int) -> str:
     if any(by_status[status] for status in OPEN_WORK):
         return "running"
     if by_status[WorkStatus.COMPLETED] == total:
@@ -182,7 +182,7 @@ def _come_to(by_status: Counter[WorkStatus], total: int) -> str:
 
 def tournament(state: State, run_id: str) -> SshTournament:
     """Compute a tournament's status and standings. Raises Problem if the run is unknown."""
-    items, total = items_of(state, run_id)
+    items, total = run_items(state, run_id)
     scores: dict[tuple[str, str], Counter[str]] = {}
     for item in items:
         scores.setdefault(_pair(item), Counter()).update(_score(state, item))
@@ -190,13 +190,13 @@ def tournament(state: State, run_id: str) -> SshTournament:
     by_status = Counter(item.status for item in items)
     return SshTournament(
         run_id=run_id,
-        status=_come_to(by_status, total),
+        status=_run_status(by_status, total),
         items_done=by_status[WorkStatus.COMPLETED],
         items_total=total,
         by_status={str(status): count for status, count in sorted(by_status.items())},
         games_done=sum(pair.games for pair in pairs),
-        games_total=sum(_number(item, "games") for item in items),
-        items=[_item(state, item) for item in items],
+        games_total=sum(_int_param(item, "games") for item in items),
+        items=[_item_state(state, item) for item in items],
         pairs=pairs,
         standings=_standings(pairs),
     )
@@ -220,13 +220,13 @@ def _score(state: State, item: Work) -> dict[str, int]:
         return {name: item.counts.get(name, 0) for name in (WON, DRAWN, LOST)}
     if match.voided:
         return {}
-    score = score_of(match.result.tally)
+    score = wins_draws_losses(match.result.tally)
     return dict(zip((WON, DRAWN, LOST), score if match.result.a == _pair(item)[0] else score[::-1], strict=True))
 
 
-def _item(state: State, item: Work) -> ItemState:
+def _item_state(state: State, item: Work) -> ItemState:
     job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
-    games = _number(item, "games")
+    games = _int_param(item, "games")
     host, reason = (job.peer if job else ""), item.reason if item.status is not WorkStatus.COMPLETED else ""
     return ItemState(item.work, *_pair(item), games, item.status, item.attempts, host, reason, item.failed_on)
 
@@ -243,21 +243,21 @@ def _standings(pairs: Iterable[Pair]) -> list[Standing]:
     return sorted(standings, key=lambda standing: (-standing.points, standing.participant))
 
 
-def tiers_of(body: SshTournamentRun) -> list[str]:
+def parse_participants(body: SshTournamentRun) -> list[str]:
     """Return the participant names, expanding tier ranges such as D1-D5. Raises Problem if they are invalid."""
     if body.tiers and body.participants:
         raise Problem(Code.INVALID, "`tiers` is an alias for `participants`; specify only one of them")
     requested = body.tiers or body.participants
     names: list[str] = []
-    for name in requested.split(",", MAX_NAMES) if isinstance(requested, str) else requested:
+    for name in requested.split(",", MAX_PARTICIPANTS) if isinstance(requested, str) else requested:
         first, dash, last = name.strip().partition("-")
         number, end = first[1:], last[1:]
         if dash and first[:1] == last[:1] == "D" and number.isdecimal() and end.isdecimal() and len(end) < 4:
             names += [f"D{tier}" for tier in range(int(number), int(end) + 1)]
         else:
             names.append(name.strip())
-        if len(names) > MAX_NAMES:
-            raise Problem(Code.INVALID, f"too many participants: a tournament supports at most {MAX_NAMES}")
+        if len(names) > MAX_PARTICIPANTS:
+            raise Problem(Code.INVALID, f"too many participants: a tournament supports at most {MAX_PARTICIPANTS}")
     invalid_names = [name for name in names if not 0 < len(name) <= 32]
     if invalid_names or len(set(names)) < len(names) or len(names) < 2:
         raise Problem(
@@ -328,7 +328,7 @@ def plan(
         raise Problem(Code.NOT_FOUND, f"unknown setting template/{body.template}; add it or specify another template")
     commands = to_commands(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
     existing_item = state.work.get(commands[0].work)
-    if existing_item is None and (missing_params := templates.missing(template, commands[0], ())):
+    if existing_item is None and (missing_params := templates.missing_placeholders(template, commands[0], ())):
         message = (
             f"missing parameters for template {body.template!r}: {', '.join(missing_params)}; add them to `params`"
         )

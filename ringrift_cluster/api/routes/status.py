@@ -10,10 +10,10 @@ from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, CurrentSt
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
-from ringrift_cluster.connections.probe import node_answers
-from ringrift_cluster.monitoring.alarms import Worries
-from ringrift_cluster.protocol.base import View, answer_from
-from ringrift_cluster.protocol.problems import TABLE, Problem
+from ringrift_cluster.connections.probe import is_node_reachable
+from ringrift_cluster.monitoring.alarms import AlertSummary
+from ringrift_cluster.protocol.base import View, build_response
+from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem
 from ringrift_cluster.protocol.status import (
     BranchOf,
     Health,
@@ -92,7 +92,7 @@ async def probe(call: CurrentCall, peer_id: str) -> Probed:
     if peer_read.value is None or not peer_read.value.address:
         raise Problem(Code.NOT_FOUND, f"this node does not know an address for node {peer_id!r}")
     http = call.services.links.http
-    return Probed(peer_id, http is not None and await node_answers(http, peer_id, peer_read.value.address))
+    return Probed(peer_id, http is not None and await is_node_reachable(http, peer_id, peer_read.value.address))
 
 
 def readiness(status: ReplicaStatus, closing: bool) -> Readiness:
@@ -129,7 +129,7 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 
 
 #: Name of the controller that queues self-play work.
-SCHEDULER = "population"
+SELFPLAY_CONTROLLER = "population"
 
 
 def _healthy(loop: LoopStatus) -> bool:
@@ -147,7 +147,7 @@ def _subscriptions(services: Services, status: ReplicaStatus, loops: dict[str, L
     return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
 
 
-def _old_loops(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
+def _legacy_loops(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
     """Map each loop name of the legacy orchestrator to the status of the loop that now does its work."""
     legacy_loops = {}
     for name, (done_by, description) in OLD_LOOPS.items():
@@ -160,7 +160,7 @@ def _old_loops(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str,
     return legacy_loops
 
 
-def compose(
+def build_status(
     services: Services, overview: Overview, stalled: Why | None, alarms: tuple[Alarm, ...], index: int
 ) -> Status:
     """Build the `/status` response from the cluster overview and this node's published status."""
@@ -174,8 +174,8 @@ def compose(
     if storage is not None and storage.orphans and overview.cluster.feature_level < ORPHANS_LEVEL:
         # Below `ORPHANS_LEVEL`, the cluster state has no orphan counts, so a node can report only its own orphans.
         alarms = (*alarms, orphans.alarm_for(storage.orphans))
-    scheduler_healthy = SCHEDULER not in loops or _healthy(loops[SCHEDULER])
-    return answer_from(
+    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _healthy(loops[SELFPLAY_CONTROLLER])
+    return build_response(
         Status,
         overview.cluster,
         overview,
@@ -201,7 +201,7 @@ def compose(
             ),
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_old_loops(loops, status)},
+        loops={**loops, **_legacy_loops(loops, status)},
         event_subscription_status=_subscriptions(services, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
@@ -225,11 +225,11 @@ async def page(call: CurrentCall, query: Query[View]) -> Status:
     state. In a cluster with hundreds of machines, alerts may be a few seconds old.
     """
 
-    def ask(state: State) -> tuple[Overview, Worries]:
+    def ask(state: State) -> tuple[Overview, AlertSummary]:
         return queries.overview(state), call.services.worries.of(state)
 
     view, (stalled, alarms) = await read_state(call, ask, query)
-    return compose(call.services, view, stalled, (*alarms, *call.services.trends()), call.index or 0)
+    return build_status(call.services, view, stalled, (*alarms, *call.services.trends()), call.index or 0)
 
 
 @router.get("/progress", dependencies=[READ])
@@ -246,8 +246,8 @@ def progress(state: CurrentState, query: Query[View]) -> LoopProgress:
     )
 
 
-def _kind(code: str) -> ProblemKind:
-    kind = TABLE[code]
+def _describe_problem(code: str) -> ProblemKind:
+    kind = ERROR_KINDS[code]
     return ProblemKind(str(code), kind.status, kind.title, kind.retry_after_s)
 
 
@@ -258,12 +258,12 @@ async def problem_kinds(call: CurrentCall) -> ProblemKinds:
     Each entry maps an error code to its HTTP status. The `type` field of a problem document links to the corresponding
     entry.
     """
-    return ProblemKinds([_kind(code) for code in TABLE])
+    return ProblemKinds([_describe_problem(code) for code in ERROR_KINDS])
 
 
 @router.get("/problems/{code}", dependencies=[READ])
 async def problem_kind(call: CurrentCall, code: str) -> ProblemKind:
     """Get the description of an error code."""
-    if code not in TABLE:
+    if code not in ERROR_KINDS:
         raise Problem(Code.NOT_FOUND, f"unknown error code {code!r}; GET /problems lists all codes")
-    return _kind(code)
+    return _describe_problem(code)

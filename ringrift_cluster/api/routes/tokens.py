@@ -7,10 +7,10 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit
-from ringrift_cluster.protocol.base import Outcome, Page, answer_from
+from ringrift_cluster.protocol.base import Outcome, Page, build_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.tokens import Joined, Joining, Made, NewToken, OwnToken, Revocation, TokenList, TokenView
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from statemachine.cluster.tokens import GRANTS, node_token_name
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
@@ -27,7 +27,7 @@ def listing(state: CurrentState, query: Query[Page]) -> TokenList:
     """
     tokens = [token for _, token in sorted(state.tokens.items())]
     return TokenList(
-        [answer_from(TokenView, token, node_id=token.peer) for token in tokens[: query.limit]],
+        [build_response(TokenView, token, node_id=token.peer) for token in tokens[: query.limit]],
         len(tokens),
         state.now_ms,
     )
@@ -49,11 +49,11 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
     The secret appears only in the response and is never logged. If the response is lost, revoke the token and create
     another.
     """
-    secret = "" if body.sha256 else fresh_secret()
+    secret = "" if body.sha256 else generate_secret()
     command = CreateToken(
         name=body.name,
         scope=body.scope,
-        sha256=body.sha256 or hash_of(secret),
+        sha256=body.sha256 or hash_secret(secret),
         peer=body.node_id,
         expires_in_ms=round(body.expires_seconds * 1000),
         uses=body.uses,

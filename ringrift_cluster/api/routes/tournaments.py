@@ -11,7 +11,7 @@ from ringrift_cluster.api.admission.match_plans import (
     PlanRows,
     cancel_plan,
     page_of_plans,
-    read_format,
+    parse_format,
     read_plan,
     record_games,
     start_plan,
@@ -37,7 +37,7 @@ from ringrift_cluster.protocol.tournaments import (
     TournamentStarted,
 )
 from statemachine.errors import Code
-from statemachine.evaluation.abtests import half_interval
+from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import UNANCHORED_ELO
 from statemachine.evaluation.meetings import NOBODY, Line, Meeting, Results
 from statemachine.evaluation.progress import read
@@ -48,7 +48,7 @@ from statemachine.types import Format
 router = APIRouter(tags=["tournaments"], route_class=ApiRoute)
 
 #: Maximum number of pairings for which tournament ratings are computed.
-MAX_RATED = 5_000
+MAX_RATED_PAIRINGS = 5_000
 
 
 @router.post("/tournament/start", dependencies=[SUBMIT])
@@ -59,7 +59,7 @@ async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStart
 
     Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
     """
-    plan_format = read_format(body.format)
+    plan_format = parse_format(body.format)
     player_names = split_commas(body.players if isinstance(body.players, str) else ",".join(body.players))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
@@ -77,10 +77,10 @@ async def bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournamen
     this tournament's games.
     """
     plan_rows = await read_plan(call, query.tournament_id, query, tests=False)
-    return await asyncio.to_thread(_view, plan_rows, await _ratings(call.services, plan_rows))
+    return await asyncio.to_thread(_tournament_view, plan_rows, await _ratings(call.services, plan_rows))
 
 
-def _view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
+def _tournament_view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = plan_rows.plan, plan_rows.plan.spec
     reading = read(plan, plan_rows.results)
     return Tournament(
@@ -94,12 +94,12 @@ def _view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournamen
         games=spec.games,
         matches_done=sum(pairing.over and NOBODY not in (pairing.a, pairing.b) for pairing in reading.meetings),
         matches=[match_view(pairing) for pairing in reading.meetings],
-        standings=[_place(line, *elo.get(line.player, (None, None))) for line in reading.table],
+        standings=[_standing_view(line, *elo.get(line.player, (None, None))) for line in reading.table],
         names=plan_rows.names,
     )
 
 
-def _place(line: Line, elo: float | None, elo_error: float | None) -> Place:
+def _standing_view(line: Line, elo: float | None, elo_error: float | None) -> Place:
     points = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
     return Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
 
@@ -119,11 +119,11 @@ async def _ratings(services: Services, plan_rows: PlanRows) -> dict[str, tuple[f
     pairings to fit quickly.
     """
     results = plan_rows.results
-    if len(results) > MAX_RATED or not _connected(results):
+    if len(results) > MAX_RATED_PAIRINGS or not _connected(results):
         return {}
     table = ConfigResults(f"plan {plan_rows.plan.spec.plan}", tuple(results.values()), {})
     rankings = await services.ratings.of(table, pinned={})
-    half_width = half_interval(INTERVAL_ERROR)
+    half_width = critical_z_value(INTERVAL_ERROR)
     return {ranking.participant: (ranking.elo - UNANCHORED_ELO, half_width * ranking.stderr) for ranking in rankings}
 
 
@@ -152,10 +152,10 @@ def listing(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
     check_status(query.status, PlanStatus)
     plans, after = page_of_plans(state, query, tests=False)
-    return TournamentList([_line(plan) for plan in plans], after)
+    return TournamentList([_tournament_summary(plan) for plan in plans], after)
 
 
-def _line(plan: Plan) -> TournamentLine:
+def _tournament_summary(plan: Plan) -> TournamentLine:
     spec, players = plan.spec, len(plan.spec.players)
     return TournamentLine(
         spec.plan, spec.config, spec.format, plan.status, players, spec.games, plan.winner, plan.reason

@@ -42,22 +42,22 @@ async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
     files = services.files
     if files.trials is None:
         raise Problem(Code.NOT_FOUND, "cannot run the template: this node runs no jobs")
-    _refuse_a_second(services)
-    node, template = services.replica.status().node_id, _template(body)
+    _reject_concurrent_trial(services)
+    node, template = services.replica.status().node_id, _decode_template(body)
     await record_act(call, "workload.try", node)
     # Check again, because another trial may have started during the await.
-    _refuse_a_second(services)
+    _reject_concurrent_trial(services)
     services.trial = trial = TemplateTrial(node, files.trials, template, body, files.program_env_file)
     trial.start()
     return ForwardedResponse(trial.lines(services.process.closing), trial.stop, "application/x-ndjson")
 
 
-def _refuse_a_second(services: Services) -> None:
+def _reject_concurrent_trial(services: Services) -> None:
     if services.trial is not None and services.trial.is_running():
         raise Problem("busy", "another template trial is running on this node; wait for it to finish")
 
 
-def _template(body: Try) -> Template:
+def _decode_template(body: Try) -> Template:
     """Decode the job template in the request. Raises Problem if it is invalid."""
     try:
         template = decode_setting("template/tried", bytes(body.template).decode())

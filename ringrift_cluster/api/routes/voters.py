@@ -17,8 +17,8 @@ from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCa
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, record_act
-from ringrift_cluster.config.members import urls_in_log, voter_count_warning
-from ringrift_cluster.protocol.base import answer_from
+from ringrift_cluster.config.members import voter_count_warning, voter_urls_from_state
+from ringrift_cluster.protocol.base import build_response
 from ringrift_cluster.protocol.problems import Problem, read_problem
 from ringrift_cluster.protocol.voters import (
     Learner,
@@ -30,7 +30,15 @@ from ringrift_cluster.protocol.voters import (
     split_address,
 )
 from statemachine.errors import UNDECODABLE, Code
-from statemachine.replica import NEVER_MS, Configuration, NoLeader, Replica, ReplicaStatus, VoterState, why_no_leader
+from statemachine.replica import (
+    NEVER_MS,
+    Configuration,
+    NoLeader,
+    Replica,
+    ReplicaStatus,
+    VoterState,
+    explain_no_leader,
+)
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import VoterInfo
 
@@ -39,7 +47,7 @@ log = logging.getLogger("ringrift.voters")
 router = APIRouter(tags=["voters"], route_class=ApiRoute)
 
 #: Time that one request waits for a new voter to catch up. The request can be retried after a timeout.
-CATCH_UP_S = 20.0
+CATCH_UP_TIMEOUT_S = 20.0
 
 
 class WhomToAsk(Struct, frozen=True, forbid_unknown_fields=True):
@@ -57,25 +65,27 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
     services, replica = call.services, call.services.replica
     status = replica.status()
     if status.role == "leader" or query.local:
-        return _listed(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
+        return _voter_list(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
     leader = services.leader_address()
     if leader is not None and (
-        leader_view := await ask_voter(call, leader, "/raft/voters?local=true", VoterList, ASK_S)
+        leader_view := await query_voter(call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
     ):
         return leader_view
-    voter_statuses = await _voters_themselves(call)
+    voter_statuses = await _query_voter_statuses(call)
     # This node may be partitioned from a leader that other voters can still reach.
     leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
     address = services.voter_address(leader_id)
     if address is not None and (
-        leader_view := await ask_voter(call, address, "/raft/voters?local=true", VoterList, ASK_S)
+        leader_view := await query_voter(call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
     ):
         return leader_view
-    voter_list = _listed(
-        call, {voter: _without_leader(voter, voter_statuses, status.commit) for voter in status.voters}
+    voter_list = _voter_list(
+        call, {voter: _leaderless_voter_state(voter, voter_statuses, status.commit) for voter in status.voters}
     )
     return structs.replace(
-        voter_list, leader_id=None, note=f"no leader: {why_no_leader(status.voters, heard_by(voter_statuses))}"
+        voter_list,
+        leader_id=None,
+        note=f"no leader: {explain_no_leader(status.voters, reachable_voters(voter_statuses))}",
     )
 
 
@@ -87,7 +97,7 @@ async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     up. For an existing voter that has moved, this request updates its addresses. Retries with the same request ID take
     effect only once.
     """
-    replica = _leading(call)
+    replica = _require_leader(call)
     peer = (await replica.read(lambda state: state.peers.get(body.node_id))).value
     if peer is None:
         raise Problem(Code.NOT_FOUND, f"no node {body.node_id!r} is known; start it as a follower first")
@@ -96,7 +106,9 @@ async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     await record_act(call, "voters.add", body.node_id)
     learner = await prepare_learner(call, body.node_id, peer.address)
     voter = VoterInfo(body.node_id, learner.raft, learner.url, learner.log_id)
-    return _changed(await replica.add_voter(voter, request=_request(call, body), timeout_s=CATCH_UP_S))
+    return _voters_changed(
+        await replica.add_voter(voter, request=_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)
+    )
 
 
 @router.post("/admin/voters/remove", dependencies=[ADMIN], responses=refuses("change_refused"))
@@ -106,9 +118,9 @@ async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
     moved aside.
     """
-    replica = _leading(call)
+    replica = _require_leader(call)
     await record_act(call, "voters.remove", body.node_id)
-    return _changed(await replica.remove_voter(body.node_id, request=_request(call, body)))
+    return _voters_changed(await replica.remove_voter(body.node_id, request=_request_id(call, body)))
 
 
 @router.post("/raft/learn", dependencies=[NODE], responses=refuses("change_refused"))
@@ -129,11 +141,11 @@ async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     return await services.learn()
 
 
-def _request(call: Call, body: VoterChange) -> str:
+def _request_id(call: Call, body: VoterChange) -> str:
     return body.request_id or call.header(REQUEST_ID)
 
 
-def _leading(call: Call) -> Replica:
+def _require_leader(call: Call) -> Replica:
     """Return this node's replica if it is the leader. Otherwise raise NoLeader, which refers clients to the leader."""
     replica = call.services.replica
     if replica.status().role != "leader":
@@ -141,20 +153,20 @@ def _leading(call: Call) -> Replica:
     return replica
 
 
-def _changed(configuration: Configuration) -> VotersChanged:
+def _voters_changed(configuration: Configuration) -> VotersChanged:
     names = sorted(configuration.names)
     return VotersChanged(names, configuration.index, voter_count_warning(len(names)))
 
 
-ASK_S = 10.0
-ASK_AGAIN_S = 0.3
+REQUEST_TIMEOUT_S = 10.0
+RETRY_INTERVAL_S = 0.3
 #: Timeout for a voter's status response, after which the voter is considered unreachable.
-LOOK_S = 3.0
+VOTER_STATUS_TIMEOUT_S = 3.0
 
 T = TypeVar("T")
 
 
-async def ask_voter(call: Call, url: str, path: str, kind: type[T], within_s: float) -> T | None:
+async def query_voter(call: Call, url: str, path: str, kind: type[T], within_s: float) -> T | None:
     """Send a GET request to another voter with the caller's token. Return the decoded response, or None on failure."""
     if call.services.links.http is None:
         return None
@@ -168,7 +180,7 @@ async def ask_voter(call: Call, url: str, path: str, kind: type[T], within_s: fl
         return None
 
 
-async def _voters_themselves(call: Call) -> dict[str, ReplicaStatus]:
+async def _query_voter_statuses(call: Call) -> dict[str, ReplicaStatus]:
     """Return the replica status of each reachable, running voter."""
     services = call.services
     own_status = services.replica.status()
@@ -177,7 +189,7 @@ async def _voters_themselves(call: Call) -> dict[str, ReplicaStatus]:
         for voter in own_status.voters
         if voter != own_status.node_id and (url := services.voter_address(voter))
     }
-    requests = (ask_voter(call, url, "/raft/state", ReplicaStatus, LOOK_S) for url in urls.values())
+    requests = (query_voter(call, url, "/raft/state", ReplicaStatus, VOTER_STATUS_TIMEOUT_S) for url in urls.values())
     responses = dict(zip(urls, await asyncio.gather(*requests), strict=True))
     statuses = {voter: status for voter, status in responses.items() if status is not None and status.halted is None}
     return (
@@ -187,12 +199,12 @@ async def _voters_themselves(call: Call) -> dict[str, ReplicaStatus]:
     )
 
 
-def heard_by(statuses: Mapping[str, ReplicaStatus]) -> set[str]:
+def reachable_voters(statuses: Mapping[str, ReplicaStatus]) -> set[str]:
     """Return the voters that responded, plus the voters that they are in contact with."""
     return {*statuses, *(voter for status in statuses.values() for voter in status.voters_heard)}
 
 
-def _without_leader(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
+def _leaderless_voter_state(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
     status = statuses.get(voter)
     if status is None:
         contacts = [name for name, other in statuses.items() if voter in other.voters_heard]
@@ -208,12 +220,12 @@ def _without_leader(voter: str, statuses: Mapping[str, ReplicaStatus], commit: i
     return VoterState(voter, "answers", status.commit, status.applied, 0, detail)
 
 
-def _listed(call: Call, states: dict[str, VoterState]) -> VoterList:
+def _voter_list(call: Call, states: dict[str, VoterState]) -> VoterList:
     state, status = call.services.replica.live_state(), call.services.replica.status()
     configured = state.voters if state is not None else None
     voter_infos = {voter.node: voter for voter in configured.voters} if configured is not None else {}
     unknown = VoterState("", "unknown", 0, 0, 0)
-    voter_rows, urls = [], urls_in_log(state)
+    voter_rows, urls = [], voter_urls_from_state(state)
     for node in sorted({*status.voters, *voter_infos, *states}):
         info = voter_infos.get(node, VoterInfo(node, "", call.services.voters.get(node, "")))
         voter_state = states.get(node, unknown)
@@ -221,7 +233,7 @@ def _listed(call: Call, states: dict[str, VoterState]) -> VoterList:
         lag = max(status.commit - voter_state.applied, 0) if voter_state is not unknown else 0
         address = urls.get(node, info.url)
         voter_rows.append(
-            answer_from(
+            build_response(
                 VoterRow, voter_state, info, node_id=node, raft_address=info.raft, address=address, role=role, lag=lag
             )
         )
@@ -235,10 +247,10 @@ async def prepare_learner(call: Call, node: str, address: str) -> Learner:
     body = msgspec.json.encode(LearnFor(services.replica.status().cluster_id))
     if services.links.http is None:
         raise Problem("unreachable", "this node has no HTTP client for contacting other nodes")
-    url, deadline_s = f"{address}/raft/learn", services.monotonic_s() + ASK_S
+    url, deadline_s = f"{address}/raft/learn", services.monotonic_s() + REQUEST_TIMEOUT_S
     while True:
         try:
-            response = await services.links.http.post(url, content=body, headers=headers, timeout=ASK_S)
+            response = await services.links.http.post(url, content=body, headers=headers, timeout=REQUEST_TIMEOUT_S)
         except httpx.HTTPError as error:
             raise Problem(
                 "change_refused", f"{node} does not respond at {address} ({str(error) or type(error).__name__})"
@@ -246,7 +258,7 @@ async def prepare_learner(call: Call, node: str, address: str) -> Learner:
         if response.status_code != httpx.codes.UNAUTHORIZED or services.monotonic_s() > deadline_s:
             break
         # A newly started leader must first create its own token, and that token must replicate to the node.
-        await asyncio.sleep(ASK_AGAIN_S)
+        await asyncio.sleep(RETRY_INTERVAL_S)
     if response.status_code != 200:
         problem = read_problem(response.content)
         raise Problem("change_refused", f"{node} cannot become a voter: {problem.detail}")

@@ -11,21 +11,21 @@ from fastapi import APIRouter
 
 from ringrift_cluster.api.admission.players import short_names
 from ringrift_cluster.api.admission.work import (
-    Notes,
-    completed,
+    ItemNotes,
     decode_items,
     decode_selfplay,
-    in_order,
-    misfits,
+    sort_by_dependencies,
+    template_errors,
     to_command,
+    with_config_defaults,
 )
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.errors import rejection_problem
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, page_of, read_state, split_commas
+from ringrift_cluster.api.reads import check_status, paginate, read_state, split_commas
 from ringrift_cluster.api.routing import ApiRoute, DecodedBy
-from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once, id_of, propose
+from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once, new_resource_id, propose
 from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
@@ -80,12 +80,15 @@ async def add(
     request_id = call.header(REQUEST_ID)
     state = services.replica.live_state()
     commands = [
-        completed(state, to_command(item, item.work_id or f"{item.work_type}-{_made_up(call, request_id, n)}", at_ms))
+        with_config_defaults(
+            state,
+            to_command(item, item.work_id or f"{item.work_type}-{_generate_id_suffix(call, request_id, n)}", at_ms),
+        )
         for n, item in enumerate(items)
     ]
-    order, errors = in_order(commands, await misfits(call, commands))
+    order, errors = sort_by_dependencies(commands, await template_errors(call, commands))
     proposed = await propose(call, [commands[n] for n in order])
-    notes = Notes(state, commands)
+    notes = ItemNotes(state, commands)
     results_by_position = dict(zip(order, proposed, strict=True)) | {
         n: Rejected(Code.INVALID, reason) for n, reason in errors.items()
     }
@@ -122,7 +125,7 @@ async def start_selfplay(
     return await add(call, body)
 
 
-def _made_up(call: Call, request: str, number: int) -> str:
+def _generate_id_suffix(call: Call, request: str, number: int) -> str:
     return f"{request}.{number}" if request else call.services.new_id()
 
 
@@ -149,7 +152,7 @@ async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
 
     This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
     """
-    claim_id = id_of(call, body.claim_id, "claim")
+    claim_id = new_resource_id(call, body.claim_id, "claim")
     command = ClaimWork(
         claim=claim_id,
         peer=body.node_id,
@@ -234,11 +237,11 @@ def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
         items = {item.work: item for item in sorted(live_work(state), key=lambda item: item.seq)}
-    return WorkItems(*page_of(items, query, keep))
+    return WorkItems(*paginate(items, query, keep))
 
 
 #: Maximum number of jobs included in the response for one work item.
-SHOWN_JOBS = 20
+MAX_LISTED_JOBS = 20
 
 
 @router.get("/work/{work_id:any}", dependencies=[READ])
@@ -247,7 +250,7 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     item = state.work.get(work_id)
     if item is None:
         raise Problem(Code.NOT_FOUND, f"no work item {work_id!r} is known; its retention period may have expired")
-    numbers = range(item.grants, max(item.grants - SHOWN_JOBS, 0), -1)
+    numbers = range(item.grants, max(item.grants - MAX_LISTED_JOBS, 0), -1)
     jobs = [job for n in numbers if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
     latest_job = jobs[0] if jobs else None
     derivation = lineage.describe(state, item, latest_job) if latest_job is not None else None
@@ -255,4 +258,4 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
         [item.reproduces.model] if item.reproduces else []
     )
     names = short_names(state, digests, derivation)
-    return WorkView(item, Reasons(state).of_item(item), state.jobs.get(item.job), jobs, derivation, names)
+    return WorkView(item, Reasons(state).explain_item(item), state.jobs.get(item.job), jobs, derivation, names)

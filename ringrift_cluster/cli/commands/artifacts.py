@@ -8,7 +8,7 @@ from typing import Annotated
 from ringrift_cluster.cli.commands import orphans
 from ringrift_cluster.cli.commands.removals import remove_artifacts
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Limit, Reason, note_others
+from ringrift_cluster.cli.core.context import CliCall, Limit, Reason, warn_unknown_filter
 from ringrift_cluster.cli.render.format import many, short, size
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
@@ -18,7 +18,7 @@ app = Group(help="Manage stored files and their copies.")
 app.command("remove")(remove_artifacts)
 
 #: Cell formatters for the per-node summary of stored files.
-HELD: Cells = {
+MANIFEST_CELLS: Cells = {
     "quota": lambda row: size(row.quota_bytes) if row.quota_bytes else "",
     "doubted": lambda row: row.doubted or "",
     "what": lambda row: [f"{share.files} {share.kind} {share.config}".strip() for share in row.shares],
@@ -39,13 +39,13 @@ def list_(
     """List files, newest first, and the nodes that store them."""
     page = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
     columns = "digest kind config size=size_bytes:bytes holders doubted"
-    note = f"{many(page.total, 'file')} in total{_more(page.next)}"
+    note = f"{many(page.total, 'file')} in total{_next_page_hint(page.next)}"
     call.emit_list(page, columns, note=note, config=config)
     if kind and not page.artifacts:
-        note_others("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
+        warn_unknown_filter("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
 
 
-def _more(after: str | int) -> str:
+def _next_page_hint(after: str | int) -> str:
     return f"; continue with --after {after}" if after else ""
 
 
@@ -62,8 +62,8 @@ def manifest(
     else:
         page = call.client.manifest(limit=limit, after=after)
         columns = "node=node_id status files size=size_bytes:bytes quota doubted what"
-        note = f"{many(page.total_files, 'file')} in total{_more(page.next)}"
-        call.emit_list(page, columns, HELD, note=note)
+        note = f"{many(page.total_files, 'file')} in total{_next_page_hint(page.next)}"
+        call.emit_list(page, columns, MANIFEST_CELLS, note=note)
 
 
 def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
@@ -78,7 +78,9 @@ def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
         },
     )
     summary = value.manifest
-    yield f"{summary.node_id} holds {many(summary.files, 'file')}, {size(summary.size_bytes)}" + _more(value.next)
+    yield f"{summary.node_id} holds {many(summary.files, 'file')}, {size(summary.size_bytes)}" + _next_page_hint(
+        value.next
+    )
 
 
 @app.command()
@@ -92,7 +94,7 @@ def status(
 
 def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
     missing = f"{many(len(value.missing), 'copy', 'copies')} missing, {size(value.missing_bytes)}"
-    yield f"{value.state}: {missing}{_more(value.next)}"
+    yield f"{value.state}: {missing}{_next_page_hint(value.next)}"
     if value.missing:
         yield Table.of(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
     for digest in value.lost:

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 from msgspec import Struct
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.store import BlobStore
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, fail, why_unusable
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, describe_file_error, fail
 from ringrift_cluster.cli.render.format import many, size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest, Contents
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupContents, BackupFile, BackupManifest
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 from statemachine.types import VoterInfo
@@ -83,7 +83,7 @@ def backup(
         draft.replace(file)
         sync_directory(file.absolute().parent)
     except OSError as error:
-        raise fail(f"the backup {file} cannot be written: {trouble_with(file, error)}.", EXIT_USAGE) from error
+        raise fail(f"the backup {file} cannot be written: {diagnose_error(file, error)}.", EXIT_USAGE) from error
     finally:
         draft.unlink(missing_ok=True)
     result = Backup(
@@ -168,7 +168,7 @@ def _file_lines(files: Sequence[BackupFile]) -> Iterable[Printable]:
 Tls = Annotated[bool, Option("--tls", help="The voter serves HTTPS (it is started with --tls-cert).")]
 
 
-def one_voter(text: str, option: str, *, tls: bool) -> Member:
+def parse_first_voter(text: str, option: str, *, tls: bool) -> Member:
     """Parse the first voter of a new cluster from `id=host:port[/raft-port]`."""
     if "," in text:
         raise fail(
@@ -207,7 +207,7 @@ def restore(
     from ringrift_cluster.raft.errors import RaftError
     from ringrift_cluster.raft.recovery import restore as begin
 
-    member = one_voter(cluster, "--cluster", tls=tls)
+    member = parse_first_voter(cluster, "--cluster", tls=tls)
     contents = _load(file)
     manifest = contents.manifest or BackupManifest()
 
@@ -222,7 +222,7 @@ def restore(
     except SnapshotDamaged as error:
         raise fail(f"the backup {file} changed while it was read: {error}; restore it again.", EXIT_USAGE) from error
     except (RaftError, OSError) as error:
-        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
     def lines(_: object) -> Iterable[Printable]:
         yield from _file_lines(manifest.files)
@@ -235,11 +235,11 @@ def restore(
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 
-def _load(file: Path) -> Contents:
+def _load(file: Path) -> BackupContents:
     try:
         return backup_archive.read(file)
     except OSError as error:
-        raise fail(f"the backup {file} cannot be read ({trouble_with(file, error)}).", EXIT_USAGE) from error
+        raise fail(f"the backup {file} cannot be read ({diagnose_error(file, error)}).", EXIT_USAGE) from error
     except SnapshotDamaged as error:
         raise fail(f"the backup {file} is damaged: {error}; use another backup.", EXIT_USAGE) from error
 

@@ -18,15 +18,15 @@ from ringrift_cluster.cli.core.context import (
     Reason,
     fail,
     name_and_value,
-    note_unknown,
     number,
+    warn_unknown_config,
 )
 from ringrift_cluster.cli.render.format import Quantity, many, short
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.branches import (
-    LEAST_GPU_HOURS,
     MAX_MEMBERS,
     MAX_RUNS,
+    MIN_GPU_HOURS,
     BranchesEnded,
     BranchesStarted,
     BranchFilter,
@@ -53,8 +53,8 @@ Name = Annotated[str, Argument(help="The branch name.", names="branch")]
 def hours(text: str) -> float:
     """Parse a budget in GPU hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
     budget = number(text)
-    if budget < LEAST_GPU_HOURS:
-        raise click.BadParameter(f"{text!r} is less than the minimum of {LEAST_GPU_HOURS} hours.")
+    if budget < MIN_GPU_HOURS:
+        raise click.BadParameter(f"{text!r} is less than the minimum of {MIN_GPU_HOURS} hours.")
     return budget
 
 
@@ -174,7 +174,7 @@ def show(
     """Compare the settings and results of branches."""
     page = call.client.branches(BranchFilter(config=config, name=name))
     if not page.branches:
-        note_unknown(call.client, config)
+        warn_unknown_config(call.client, config)
         names = ", ".join(row.name for row in call.client.branches(BranchFilter(config=config)).branches)
         problem = f"has no branch {name!r}; existing branches: {names}" if name and names else "has no branches"
         raise fail(f"{config} {problem}.", EXIT_NOT_FOUND)

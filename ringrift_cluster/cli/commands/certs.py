@@ -14,22 +14,22 @@ from urllib.parse import quote
 import click
 from msgspec import Struct
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.defaults import own_cluster
 from ringrift_cluster.security.certs import (
-    LOCAL,
+    LOOPBACK_HOSTS,
     CertificateError,
     CertificateInfo,
     KeyPair,
     RevocationReason,
-    for_browsers,
     hosts_not_permitted,
     issue,
     make_authority,
+    make_browser_authority,
     read_certificate,
     revoke,
     serials,
@@ -70,7 +70,7 @@ def read_pair(directory: Path, name: str) -> KeyPair:
     try:
         return KeyPair(cert.read_bytes(), key.read_bytes())
     except OSError as error:
-        problem = trouble_with(cert, error)
+        problem = diagnose_error(cert, error)
         raise fail(f"{problem.path} cannot be read ({problem}).", EXIT_USAGE) from error
 
 
@@ -88,7 +88,7 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
         for draft, (path, _, _) in zip(drafts, files, strict=True):
             draft.rename(path)
     except OSError as error:
-        problem = trouble_with(files[0][0], error)
+        problem = diagnose_error(files[0][0], error)
         raise fail(f"{problem.path} cannot be written ({problem}).", EXIT_USAGE) from error
     finally:
         for draft in drafts:
@@ -102,7 +102,7 @@ def _refuse_existing(directory: Path, name: str, advice: str) -> None:
             raise fail(f"{path} already exists; {advice}.", EXIT_USAGE)
 
 
-class Shown(Struct, frozen=True):
+class CertificateFile(Struct, frozen=True):
     """A certificate file and its parsed contents."""
 
     file: str
@@ -121,17 +121,17 @@ def init(
     emit([make_authority_files(directory, name, days)], as_json, _certificate_lines)
 
 
-def make_authority_files(directory: Path, name: str, days: int) -> Shown:
+def make_authority_files(directory: Path, name: str, days: int) -> CertificateFile:
     """Create the CA's key and certificate. Exit with an error if they already exist."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
-        raise fail(f"{directory} cannot be created ({trouble_with(directory, error)}).", EXIT_USAGE) from error
+        raise fail(f"{directory} cannot be created ({diagnose_error(directory, error)}).", EXIT_USAGE) from error
     _refuse_existing(directory, AUTHORITY, "to create a CA for another cluster, use a different --dir")
     pair = make_authority(name, _now(), days)
     cert, key = files_of(directory, AUTHORITY)
     write_files((key, pair.key, 0o600), (cert, pair.cert, 0o644))
-    return Shown(str(cert), read_certificate(pair.cert, _now()))
+    return CertificateFile(str(cert), read_certificate(pair.cert, _now()))
 
 
 @app.command("issue")
@@ -153,7 +153,7 @@ def issue_one(
     _warn_if_browsers_refuse(directory, host or [])
 
 
-def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int) -> Shown:
+def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int) -> CertificateFile:
     """Write a node's key and certificate, replacing any existing ones."""
     try:
         pair = issue(read_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
@@ -164,7 +164,7 @@ def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ..
     write_files(
         (directory / ISSUED / f"{info.serial}.crt", pair.cert, 0o644), (key, pair.key, 0o600), (cert, pair.cert, 0o644)
     )
-    return Shown(str(cert), info)
+    return CertificateFile(str(cert), info)
 
 
 @app.command("renew")
@@ -186,7 +186,7 @@ def renew(
             " another --dir.",
             EXIT_USAGE,
         )
-    hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOCAL)
+    hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOOPBACK_HOSTS)
     emit([issue_files(directory, node_id, old.voter, hosts, days)], as_json, _certificate_lines)
     _warn_if_browsers_refuse(directory, hosts)
 
@@ -209,10 +209,10 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
     # A node may still present a certificate that was replaced here.
     issued = _read_all([*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")], revoked)
     valid = [cert.facts for cert in issued if cert.facts.node_id and not cert.revoked and cert.facts.days_left >= 0]
-    hosts = sorted({host for facts in valid for host in facts.hosts}.union(LOCAL))
+    hosts = sorted({host for facts in valid for host in facts.hosts}.union(LOOPBACK_HOSTS))
     path = _browser_file(directory)
     try:
-        write_files((path, for_browsers(authority, hosts, _now()), 0o644))
+        write_files((path, make_browser_authority(authority, hosts, _now()), 0o644))
     except CertificateError as error:
         raise fail(f"{directory}: {error}.", EXIT_USAGE) from error
     lines = [
@@ -241,7 +241,7 @@ def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
             )
 
 
-class WrittenList(Struct, frozen=True):
+class RevocationResult(Struct, frozen=True):
     """The certificate revocation list that was written."""
 
     file: str
@@ -272,7 +272,7 @@ def revoke_one(
     if not selected:
         raise fail(f"{which} is neither a node with a certificate in {directory} nor a serial number.", EXIT_USAGE)
     path = directory / f"{AUTHORITY}.crl"
-    old_crl = _list_of(path)
+    old_crl = _read_crl(path)
     try:
         new_crl = revoke(authority, old_crl, [int(serial, 16) for serial in selected], reason, _now())
         revoked_serials = serials(new_crl)
@@ -281,7 +281,7 @@ def revoke_one(
         raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if added:
         write_files((path, new_crl, 0o644))
-    emit(WrittenList(str(path), sorted(added), len(revoked_serials)), as_json, _revocation_lines)
+    emit(RevocationResult(str(path), sorted(added), len(revoked_serials)), as_json, _revocation_lines)
 
 
 def _serial(text: str) -> str:
@@ -293,16 +293,16 @@ def _serial(text: str) -> str:
     return f"{number:x}" if len(text) >= 8 and 0 < number < 1 << 160 else ""
 
 
-def _list_of(path: Path) -> bytes | None:
+def _read_crl(path: Path) -> bytes | None:
     try:
         return path.read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise fail(f"{path} cannot be read ({trouble_with(path, error)}).", EXIT_USAGE) from error
+        raise fail(f"{path} cannot be read ({diagnose_error(path, error)}).", EXIT_USAGE) from error
 
 
-def _revocation_lines(value: WrittenList) -> Iterable[Printable]:
+def _revocation_lines(value: RevocationResult) -> Iterable[Printable]:
     if value.added:
         yield f"revoked {', '.join(value.added)}"
         yield f"copy {value.file} next to ca.crt on every node; it takes effect within 2 seconds, without a restart"
@@ -334,27 +334,27 @@ def show(
 
 
 def _revoked_serials(directory: Path) -> frozenset[int]:
-    crl = _list_of(directory / f"{AUTHORITY}.crl")
+    crl = _read_crl(directory / f"{AUTHORITY}.crl")
     try:
         return serials(crl) if crl is not None else frozenset()
     except CertificateError as error:
         raise fail(f"{directory / AUTHORITY}.crl: {error}.", EXIT_USAGE) from error
 
 
-def _read_all(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[Shown]:
+def _read_all(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[CertificateFile]:
     certificates = []
     for path in files:
         try:
             info = read_certificate(path.read_bytes(), _now())
         except OSError as error:
-            raise fail(f"{path} cannot be read ({trouble_with(path, error)}).", EXIT_USAGE) from error
+            raise fail(f"{path} cannot be read ({diagnose_error(path, error)}).", EXIT_USAGE) from error
         except CertificateError as error:
             raise fail(f"{path}: {error}.", EXIT_USAGE) from error
-        certificates.append(Shown(str(path), info, int(info.serial, 16) in revoked_serials))
+        certificates.append(CertificateFile(str(path), info, int(info.serial, 16) in revoked_serials))
     return certificates
 
 
-def _certificate_lines(value: list[Shown]) -> Iterable[Printable]:
+def _certificate_lines(value: list[CertificateFile]) -> Iterable[Printable]:
     yield Table.of(
         value,
         "file node role valid_for hosts serial=facts.serial",

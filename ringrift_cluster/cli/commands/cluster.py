@@ -68,7 +68,7 @@ def shutdown(
 ) -> None:
     """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given."""
     with _first_address_only(call, node_id).connect() as client:
-        node_id = node_id or _agreed(call, client, "stop")
+        node_id = node_id or _confirm_target_node(call, client, "stop")
         stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
         call.emit(stopping, _shutdown_lines)
 
@@ -76,7 +76,7 @@ def shutdown(
 def restart(call: CliCall, node_id: NodeId = None, reason: LogReason = "") -> None:
     """Restart a node process without stopping its jobs. The node starts the release installed on its machine."""
     with _first_address_only(call, node_id).connect() as client:
-        node_id = node_id or _agreed(call, client, "restart")
+        node_id = node_id or _confirm_target_node(call, client, "restart")
         call.emit(client.restart(reason=reason, node_id=node_id), _shutdown_lines)
 
 
@@ -85,7 +85,7 @@ def _first_address_only(call: CliCall, node_id: str | None) -> CliCall:
     return call if node_id else replace(call, api=call.api.split(",")[0])
 
 
-def _agreed(call: CliCall, client: Client, action: str) -> str | None:
+def _confirm_target_node(call: CliCall, client: Client, action: str) -> str | None:
     """Ask the user to confirm the node at --api, and return its ID. Return None without prompting in scripts."""
     if call.as_json or not sys.stdin.isatty():
         return None

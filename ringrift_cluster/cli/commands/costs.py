@@ -8,7 +8,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliCall
-from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.format import Quantity, span
 from ringrift_cluster.cli.render.lineage import cents_text, cost_text
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -28,18 +28,18 @@ def _lines(value: CostTable, branches: Branches) -> Iterable[Printable]:
         ["config", "node", "jobs", "machine time", "cents"],
         (
             [
-                called(row.config, branches),
+                config_label(row.config, branches),
                 row.node,
                 row.jobs,
                 span(row.cost.machine_ms),
                 Quantity(cents_text(row.cost)),
             ]
-            for row in beside_parents(value.rows, lambda row: row.config, branches)
+            for row in group_under_parents(value.rows, lambda row: row.config, branches)
         ),
     )
     spent: dict[str, int] = defaultdict(int)
     for row in value.rows:
         spent[row.config] += row.cost.cent_ms
-    for config, elo in beside_parents(value.elo.items(), lambda row: row[0], branches):
+    for config, elo in group_under_parents(value.elo.items(), lambda row: row[0], branches):
         unit_cost = f", {spent[config] / 3_600_000 / elo:.2g} cents per point" if elo > 0 and spent[config] else ""
-        yield f"{called(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
+        yield f"{config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import CliCall
-from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
@@ -26,16 +26,16 @@ def elo(
 
 
 def _history_lines(value: EloHistory, branches: Branches) -> Iterable[Printable]:
-    for config, rows in beside_parents(sorted(value.configs.items()), lambda row: row[0], branches):
-        yield called(config, branches)
+    for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+        yield config_label(config, branches)
         yield Table.of(rows, "generation elo:.0f +/-=stderr:.0f games status model")
 
 
 def _rating_lines(value: RankingTable, branches: Branches) -> Iterable[Printable]:
     if not value.configs:
         yield "no game configs exist yet"
-    for config, rows in beside_parents(sorted(value.configs.items()), lambda row: row[0], branches):
-        yield called(config, branches)
+    for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+        yield config_label(config, branches)
         yield Table.of(
             rows,
             "elo:.0f +/-=stderr:.0f games won=wins lost=losses drawn=draws player=participant generation status",

@@ -46,7 +46,7 @@ def events(
     key: Annotated[str, Option(help="Show only events for this work item, job, node or setting.")] = "",
 ) -> None:
     """List events, newest last."""
-    after, max_age_s = _begin_of(since)
+    after, max_age_s = _parse_since(since)
     if last is None:
         last = 0 if call.as_json or since or not sys.stdout.isatty() else max(get_terminal_size().lines - 2, 1)
     found = False
@@ -71,7 +71,7 @@ def events(
         click.echo("ringrift-node: no matching events", err=True)
 
 
-def _begin_of(since: str) -> tuple[int, float]:
+def _parse_since(since: str) -> tuple[int, float]:
     """Parse --since into (event number, maximum age in seconds). Exit with an error if the value is invalid."""
     if re.fullmatch("-?[0-9]+", since):
         return int(since), 0

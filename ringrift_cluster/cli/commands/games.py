@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.context import (
     Config,
     Limit,
     fail,
-    note_unknown,
+    warn_unknown_config,
 )
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
@@ -119,7 +119,7 @@ def _find(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
         if not after:
             break
     if game == remaining:
-        note_unknown(client, config)
+        warn_unknown_config(client, config)
     available = many(game - remaining, "game") if remaining < game else "no games"
     raise fail(f"{config} has {available} in its stored files.", EXIT_NOT_FOUND)
 
@@ -149,7 +149,7 @@ def _rules(client: Client, config: str) -> tuple[OutputRule, ...]:
     try:
         game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
     except NotFound:
-        note_unknown(client, config)
+        warn_unknown_config(client, config)
         raise fail(
             f"{config} has no settings; create them with `workload adopt` or `settings seed`.", EXIT_NOT_FOUND
         ) from None
@@ -169,7 +169,7 @@ def _add(
     with TemporaryDirectory(prefix="ringrift-games-") as folder:
         try:
             parsed = importer.read(file, config, rules, seen, Path(folder))
-        except importer.Unknown as error:
+        except importer.UnknownFormat as error:
             if not declared_games:
                 return AddedFile(str(file), 0, reason=f"{error}; specify the number of games per file with --games N")
             parsed = importer.GameFile(file, declared_games, {})

@@ -11,7 +11,7 @@ from ringrift_cluster.cli.render.output import start_lines
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
 from statemachine.schema.gauntlets import Gauntlet
-from statemachine.tallies import games_of, score_of
+from statemachine.tallies import total_games, wins_draws_losses
 
 app = Group(help="Test candidate models against the champion.")
 
@@ -87,8 +87,8 @@ def _cells(page: GauntletList) -> Cells:
         "candidate": lambda row: page.names.get(row.spec.candidate, row.spec.candidate),
         "opponent": lambda row: page.names.get(row.spec.opponent, row.spec.opponent),
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
-        "games": lambda row: games_of(row.tally),
-        "won-drawn-lost": lambda row: "-".join(map(str, score_of(row.tally))),
+        "games": lambda row: total_games(row.tally),
+        "won-drawn-lost": lambda row: "-".join(map(str, wins_draws_losses(row.tally))),
         "elo": lambda row: f"{estimate.elo:+.0f}" if (estimate := reading(row)) else "",
         "95_%": lambda row: (
             f"{estimate.elo_low:+.0f} to {estimate.elo_high:+.0f}" if (estimate := reading(row)) else ""

@@ -10,7 +10,7 @@ from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.protocol.history import MAIN, History
+from ringrift_cluster.protocol.history import DEFAULT_SERIES, History
 
 BARS = "▁▂▃▄▅▆▇█"
 #: Number of samples that fit on one terminal line.
@@ -26,12 +26,12 @@ def history(
     day: Annotated[str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.")] = "",
 ) -> None:
     """Show metrics for recent hours or a day of the past week."""
-    patterns = series or [*MAIN, "games_per_hour/*", "elo/*"]
-    begin, end = day_of(day, datetime.now()) if day else (-round(hours * 3600), 0)
+    patterns = series or [*DEFAULT_SERIES, "games_per_hour/*", "elo/*"]
+    begin, end = parse_day(day, datetime.now()) if day else (-round(hours * 3600), 0)
     call.emit(call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)), _lines)
 
 
-def day_of(text: str, now: datetime) -> tuple[int, int]:
+def parse_day(text: str, now: datetime) -> tuple[int, int]:
     """Return the start and end of a local calendar day as Unix times, with the end capped at `now`.
 
     Exits with an error if `text` is not a valid day.

@@ -62,7 +62,10 @@ def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
     return Table.of(
         rows,
         "job type=work_type config node=peer wanted=desired actual for counts reason",
-        {"for": lambda row: _since(row, clock_ms), "reason": lambda row: row.error or row.reason or _restarts(row)},
+        {
+            "for": lambda row: _job_duration(row, clock_ms),
+            "reason": lambda row: row.error or row.reason or _restarts(row),
+        },
     )
 
 
@@ -72,12 +75,12 @@ def _restarts(row: Job) -> str:
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
 
 
-def _since(row: Job, clock_ms: int) -> str:
+def _job_duration(row: Job, clock_ms: int) -> str:
     end_ms = row.finished_at_ms or clock_ms
     return span(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
 
 
-def _job_of(client: Client, name: str) -> str:
+def _resolve_job_id(client: Client, name: str) -> str:
     """Return the latest job of the work item `name`, or `name` if no such item exists. Exit if the item has no job."""
     try:
         item = client.work(name)
@@ -101,7 +104,7 @@ def logs(
 
     The job's stdout goes to standard output. On a terminal, or if the job failed, its stderr goes to standard error.
     """
-    job_id = _job_of(call.client, job_id)
+    job_id = _resolve_job_id(call.client, job_id)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _on_terminal()
     with _following_stderr(call, job_id, enabled=follow_both):

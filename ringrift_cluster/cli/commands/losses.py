@@ -16,14 +16,14 @@ from executors.tracking.recorder import run_folder
 from executors.tracking.tensorboard import Point
 from executors.types import Curve
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, Config, fail, note_unknown
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, Config, fail, warn_unknown_config
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
 from statemachine.schema.jobs import LIVE_JOB, Job
 
 #: Number of points to fetch per loss curve: for the summary table, and for a TensorBoard file.
-FEW, MANY = 2, 2000
+SUMMARY_POINTS, EXPORT_POINTS = 2, 2000
 
 
 class TrainingLosses(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ def losses(
     """Show the first and last losses of each training run. Runs in progress are included."""
     jobs = _newest(call.client, config, last)
     if not jobs:
-        note_unknown(call.client, config)
+        warn_unknown_config(call.client, config)
         raise fail(
             f"{config} has no training runs yet; run `ringrift-node pipeline {config}` to see why.", EXIT_NOT_FOUND
         )
@@ -68,7 +68,7 @@ def _newest(client: Client, config: str, last: int) -> list[Job]:
 def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     state = "runs" if job.actual in LIVE_JOB else str(job.actual)
     try:
-        report = client.job_losses(job.job, most=MANY if folder else FEW)
+        report = client.job_losses(job.job, most=EXPORT_POINTS if folder else SUMMARY_POINTS)
     except ClientError as error:
         return TrainingLosses(job.work, job.peer, state, problem=str(error))
     curves = {name: curve for name, curve in report.losses.items() if curve.steps}
@@ -81,7 +81,7 @@ def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
         points = _points(report)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(path, event_files.beginning(points[0].at_s) + event_files.encode(points))
+            write_atomically(path, event_files.file_header(points[0].at_s) + event_files.encode(points))
         except OSError as error:
             raise fail(f"{path} cannot be written: {error.strerror}; choose another directory.", EXIT_USAGE) from error
         file = str(path)
@@ -109,13 +109,15 @@ def _points(report: JobLosses) -> list[Point]:
 
 def _lines(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
     def course(row: TrainingLosses) -> str:
-        return row.problem or ", ".join(f"{name} {_said(first, end)}" for name, (first, end) in row.losses.items())
+        return row.problem or ", ".join(
+            f"{name} {_format_loss_range(first, end)}" for name, (first, end) in row.losses.items()
+        )
 
     yield Table.of(runs, "run node state steps losses", {"losses": course})
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 
 
-def _said(first: float | None, end: float | None) -> str:
+def _format_loss_range(first: float | None, end: float | None) -> str:
     words = ["nan" if value is None else f"{value:.4g}" for value in (first, end)]
     return " to ".join(dict.fromkeys(words))

@@ -12,7 +12,7 @@ from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 
 app = Group(help="List rated match results, or void incorrect ones.")
 
@@ -30,7 +30,7 @@ def matches(
     """List rated matches, newest first."""
     page = call.client.matches(MatchFilter(config=config, player=player, limit=limit))
     columns = "match config when=at_ms:ago a=result.a b=result.b won-drawn-lost gauntlet void=voided"
-    score = {"won-drawn-lost": lambda row: "-".join(map(str, score_of(row.result.tally)))}
+    score = {"won-drawn-lost": lambda row: "-".join(map(str, wins_draws_losses(row.result.tally)))}
     call.emit_list(page, columns, score, config=config)
 
 

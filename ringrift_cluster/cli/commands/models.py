@@ -20,19 +20,19 @@ from ringrift_cluster.cli.core.context import (
     OfConfig,
     Reason,
     fail,
-    note_unknown,
+    warn_unknown_config,
 )
 from ringrift_cluster.cli.render.format import ago, pairs, short
-from ringrift_cluster.cli.render.lineage import lines_about
+from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import failed_tests_of, model_of
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 
 
-class Fetched(msgspec.Struct, frozen=True):
+class DownloadedModel(msgspec.Struct, frozen=True):
     """A model that was written to a file."""
 
     file: str
@@ -64,12 +64,12 @@ def _evidence(row: Model) -> str:
     return f"{source}: {row.evidence.note or f'{row.evidence.games} games'}"
 
 
-Named = Annotated[
+ModelArgument = Annotated[
     list[str], Argument(help="Optional game config, then the model: g12, champion, or a SHA-256 prefix.", names="model")
 ]
 
 
-def _named(words: list[str]) -> tuple[str, str]:
+def _split_model_argument(words: list[str]) -> tuple[str, str]:
     """Split arguments such as `hex8_2p g12` into an optional config and a model. Exit if there are more than two."""
     if len(words) > 2:
         raise fail(
@@ -79,12 +79,12 @@ def _named(words: list[str]) -> tuple[str, str]:
 
 
 @app.command("show", config_first=True)
-def show(call: CliCall, model: Named) -> None:
+def show(call: CliCall, model: ModelArgument) -> None:
     """Show a model's provenance and why it was promoted.
 
     The output includes the model's code version, parameters, games, parent, machine time and gating match.
     """
-    config, name = _named(model)
+    config, name = _split_model_argument(model)
     view = call.client.model(name, ModelQuery(config=config))
     call.emit(view, lambda value: _origin(value, call.client.raft_state().clock_ms))
 
@@ -101,7 +101,7 @@ def _origin(value: ModelView, now_ms: int) -> Iterable[str]:
     )
     lines = [("sha256", model.digest)]
     if value.derivation is not None:
-        lines += lines_about(value.derivation, value.names, model.created_at_ms)
+        lines += provenance_lines(value.derivation, value.names, model.created_at_ms)
         lines.append(("template", f"{value.derivation.template} {pairs(value.derivation.params)}".strip()))
     test = next(
         (
@@ -129,13 +129,13 @@ _STATUS = {
 
 def _result(test: Gauntlet, names: dict[str, str]) -> str:
     """Format a gauntlet's result from the candidate's point of view."""
-    won, drawn, lost = score_of(test.tally)
+    won, drawn, lost = wins_draws_losses(test.tally)
     opponent = names.get(model_of(test.spec.opponent), test.spec.opponent)
     return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost ({test.spec.gauntlet})"
 
 
 @app.command("keep", config_first=True)
-def keep(call: CliCall, model: Named) -> None:
+def keep(call: CliCall, model: ModelArgument) -> None:
     """Protect a model and its inputs from deletion.
 
     The inputs are the games, parent model and code version that are needed to reproduce the model.
@@ -144,13 +144,13 @@ def keep(call: CliCall, model: Named) -> None:
 
 
 @app.command("release", config_first=True)
-def release(call: CliCall, model: Named) -> None:
+def release(call: CliCall, model: ModelArgument) -> None:
     """Undo `models keep`, so that normal retention applies."""
     _keep(call, model, keep=False)
 
 
 def _keep(call: CliCall, words: list[str], *, keep: bool) -> None:
-    config, name = _named(words)
+    config, name = _split_model_argument(words)
     call.client.keep_model(name, config, keep=keep)
     view = call.client.model(name, ModelQuery(config=config))
     call.emit(view, _kept)
@@ -167,7 +167,7 @@ def _kept(value: ModelView) -> Iterable[str]:
 @app.command("reproduce", config_first=True)
 def reproduce(
     call: CliCall,
-    model: Named,
+    model: ModelArgument,
     candidate: Annotated[bool, Option("--candidate", help="Test the new model like every other candidate.")] = False,
 ) -> None:
     """Repeat the training run that produced a model.
@@ -176,11 +176,11 @@ def reproduce(
 
     The config's training pipeline is not affected. The new model is only stored as a file, unless --candidate is given.
     """
-    config, name = _named(model)
-    call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _remade)
+    config, name = _split_model_argument(model)
+    call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _reproduction_lines)
 
 
-def _remade(value: Remade) -> Iterable[str]:
+def _reproduction_lines(value: Remade) -> Iterable[str]:
     yield f"{value.work_id} is {value.status}"
     yield from value.notes
 
@@ -201,7 +201,9 @@ def get(
     suffix = "".join(PurePosixPath(call.client.artifact(row.digest).artifact.name).suffixes[-1:])
     file = out or Path(f"{config}-g{row.generation}{suffix}")
     size = call.client.download(row.digest, file)
-    call.emit(Fetched(str(file), row.digest, row.generation, size), lambda result: [f"{file}: g{result.generation}"])
+    call.emit(
+        DownloadedModel(str(file), row.digest, row.generation, size), lambda result: [f"{file}: g{result.generation}"]
+    )
 
 
 @app.command("add")
@@ -258,7 +260,7 @@ def rollback(
     if not model:
         former = call.client.models(ModelFilter(config=config, status=ModelStatus.FORMER, limit=1000)).models
         if not former:
-            note_unknown(call.client, config)
+            warn_unknown_config(call.client, config)
             raise fail(f"{config} has no former champion.", EXIT_NOT_FOUND)
         model = max(former, key=lambda row: row.promoted_at_ms).digest
     response = call.client.rollback(config, model, reason)

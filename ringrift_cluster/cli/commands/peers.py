@@ -10,7 +10,7 @@ import msgspec
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.gpus import gpus_app
-from ringrift_cluster.cli.commands.why import lines_of
+from ringrift_cluster.cli.commands.why import explanation_lines
 from ringrift_cluster.cli.core.command import Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
@@ -33,7 +33,7 @@ from statemachine.artifacts.last_copies import LastCopies
 from statemachine.schema.peers import Peer
 
 #: How often the jobs of a draining node are checked.
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 #: Monitoring fails if jobs are still running this long after the drain deadline.
 OVERDUE_S = 300.0
 #: Monitoring fails if none of the files stored only on the node has been copied for this long.
@@ -70,7 +70,7 @@ def _node_lines(view: PeerView) -> Iterable[Printable]:
     columns = "node=peer status role slots=facts.cpu_slots gpus release=facts.release address note"
     yield Table.of([view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _peer_note})
     if view.why is not None:
-        yield from lines_of(view.why)
+        yield from explanation_lines(view.why)
 
 
 def _peer_note(row: Peer) -> str:
@@ -144,7 +144,7 @@ def watch_drain(
         try:
             view = client.peer(node)
         except (Unavailable, Unreachable):
-            sleep(LOOK_S)  # The leader is briefly unavailable; the drain continues regardless.
+            sleep(POLL_INTERVAL_S)  # The leader is briefly unavailable; the drain continues regardless.
             continue
         live, problem = {job.job for job in view.jobs}, ""
         copies = view.last_copies or LastCopies()
@@ -166,7 +166,7 @@ def watch_drain(
         if problem or not busy:
             return
         previous_jobs = live
-        sleep(LOOK_S)
+        sleep(POLL_INTERVAL_S)
 
 
 def _progress_lines(value: DrainProgress) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Annotated
 from executors.text.suggestions import known_names
 from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliCall, fail
-from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.pipeline import PipelineStatus
 
@@ -32,8 +32,8 @@ def _lines(value: PipelineStatus, branches: Branches) -> Iterable[Printable]:
     yield Table(
         ["config", "stage", "running", "pending", "state"],
         (
-            [called(row.config, branches), stage.stage, stage.running, stage.pending, stage.state]
-            for row in beside_parents(value.configs, lambda row: row.config, branches)
+            [config_label(row.config, branches), stage.stage, stage.running, stage.pending, stage.state]
+            for row in group_under_parents(value.configs, lambda row: row.config, branches)
             for stage in row.stages
         ),
     )

@@ -17,8 +17,8 @@ from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played
 
 #: Maximum number of legal moves listed before each prompt.
-SHOWN_MOVES = 24
-WORDS = "`back` undoes your last move, `hint` shows the model's choice, `new` starts a new game, `quit` exits"
+MAX_LISTED_MOVES = 24
+COMMANDS_HELP = "`back` undoes your last move, `hint` shows the model's choice, `new` starts a new game, `quit` exits"
 
 
 def play(
@@ -54,22 +54,22 @@ class _Game:
 
     def play(self) -> None:
         """Play until the game is over or the user quits. Raises Abort on Ctrl-C or end of input."""
-        self._say(f"You are player {self._player} against {self.now.config} {self.now.name}; {WORDS}.")
+        self._print(f"You are player {self._player} against {self.now.config} {self.now.name}; {COMMANDS_HELP}.")
         while True:
-            self._say("", *self._board())
+            self._print("", *self._board())
             if self.now.result:
-                self._say(self.now.result)
+                self._print(self.now.result)
                 return
             word = click.prompt("your move", prompt_suffix=": ", err=True).strip()
-            if word == "quit" and word not in self._possible:
+            if word == "quit" and word not in self._legal_moves:
                 return
-            self._do(word)
+            self._handle_input(word)
 
     @property
-    def _possible(self) -> dict[str, tuple[tuple[int, int], ...]]:
+    def _legal_moves(self) -> dict[str, tuple[tuple[int, int], ...]]:
         return self.now.positions[-1].moves
 
-    def _do(self, entry: str) -> None:
+    def _handle_input(self, entry: str) -> None:
         turn = self.now.positions[-1]
         if entry in turn.moves:
             response = self._ask([*self.now.moves, entry])
@@ -77,14 +77,14 @@ class _Game:
             self.seen += response.positions
             self.now = response
         elif entry == "hint":
-            self._say(f"{self.now.name} would play {turn.choice}")
+            self._print(f"{self.now.name} would play {turn.choice}")
         elif entry in ("back", "new"):
             user_turns = [index for index, position in enumerate(self.seen[:-1]) if position.player == self._player]
             keep = user_turns[-1] if user_turns and entry == "back" else 0
             self.now = self._ask(self.now.moves[:keep])
             self.seen = [*self.seen[:keep], *self.now.positions]
         else:
-            self._say(f"{entry!r} is not a legal move; {self._choices(len(turn.moves))}. Commands: {WORDS}")
+            self._print(f"{entry!r} is not a legal move; {self._choices(len(turn.moves))}. Commands: {COMMANDS_HELP}")
 
     def _ask(self, moves: list[str]) -> Played:
         while True:
@@ -105,13 +105,13 @@ class _Game:
         if position.value and position.moves:
             yield "expected score: " + ", ".join(f"player {n} {score:.0%}" for n, score in enumerate(position.value, 1))
         if position.moves:
-            yield self._choices(SHOWN_MOVES)
+            yield self._choices(MAX_LISTED_MOVES)
 
     def _choices(self, limit: int) -> str:
-        names = [*self._possible]
+        names = [*self._legal_moves]
         more = f" and {len(names) - limit} more" if len(names) > limit else ""
         return f"legal moves: {' '.join(names[:limit])}{more}"
 
-    def _say(self, *lines: str) -> None:
+    def _print(self, *lines: str) -> None:
         for line in lines:
             print_text(line, err=self._quiet)

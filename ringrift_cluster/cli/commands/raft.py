@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.commands.backup import Tls, first_voter, next_steps, one_voter
+from ringrift_cluster.cli.commands.backup import Tls, first_voter, next_steps, parse_first_voter
 from ringrift_cluster.cli.core.command import Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
     Json,
+    describe_file_error,
     fail,
-    why_unusable,
 )
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable
@@ -44,7 +44,7 @@ def verify_files(data_dir: DataDir, as_json: Json = False) -> None:
     except LookupError as error:
         raise fail(f"{error.args[0]}.", EXIT_USAGE) from error
     except (RaftError, OSError) as error:
-        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     emit(report, as_json, report_lines)
     if report.damages:
         raise Exit(EXIT_REFUSED)
@@ -97,7 +97,7 @@ def recover_quorum(
     """
     from ringrift_cluster.raft.recovery import recover, survivor
 
-    member = one_voter(keep, "--keep", tls=tls)
+    member = parse_first_voter(keep, "--keep", tls=tls)
     try:
         surviving_voter = survivor(data_dir, member.id)
         report = surviving_voter.report
@@ -118,7 +118,7 @@ def recover_quorum(
             )
         new_cluster = recover(data_dir, first_voter(member), surviving_voter)
     except (RaftError, OSError) as error:
-        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     for damage in surviving_voter.lost:
         print_text(f"ringrift-node: not recovered: {damage}", err=True)
     emit(new_cluster, as_json, lambda value: next_steps(value, member, data_dir))

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import NO_CONFIGS, CliCall, note_unknown
-from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.core.context import NO_CONFIGS, CliCall, warn_unknown_config
+from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, Schedule
 
@@ -24,7 +24,7 @@ def schedule(
     """Show how work is divided among configs and nodes."""
     if nodes_for or config:
         call.emit(call.client.node_ranking(OfWork(work_type=nodes_for or "selfplay", config=config)), _ranking_lines)
-        note_unknown(call.client, config)
+        warn_unknown_config(call.client, config)
         return
     call.emit(call.client.schedule(), lambda value: _lines(value, call.client.status().branches))
 
@@ -39,12 +39,12 @@ def _ranking_lines(value: NodeRanking) -> Iterable[Printable]:
             row.obstacle
             or (f"has capacity once {row.waits_for} of its jobs finish" if row.waits_for else "has capacity")
         ),
-        "penalties": lambda row: ", ".join(_against(row)),
+        "penalties": lambda row: ", ".join(_ranking_penalties(row)),
     }
     yield Table.of(value.nodes, "node GPUs power free_slots penalties now", cells)
 
 
-def _against(row: RankedNode) -> Iterator[str]:
+def _ranking_penalties(row: RankedNode) -> Iterator[str]:
     """Yield the reasons why a node is ranked below other nodes."""
     if row.loaded:
         yield "high load"
@@ -57,8 +57,8 @@ def _against(row: RankedNode) -> Iterator[str]:
 
 
 def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
-    cells: Cells = {"config": lambda row: called(row.config, branches)}
-    configs = beside_parents(value.configs, lambda row: row.config, branches)
+    cells: Cells = {"config": lambda row: config_label(row.config, branches)}
+    configs = group_under_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:
         first = value.disabled[0]
         advice = f"to enable {first}, run `ringrift-node settings change config/{first} enabled=true`"
@@ -88,8 +88,8 @@ def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
         yield ""
         yield f"recent self-play jobs ({recent.jobs}):"
         for name in ("boards", "players", "engines", "difficulty", "opponents"):
-            yield f"  {name}: {_mix(getattr(recent, name))}"
+            yield f"  {name}: {_format_shares(getattr(recent, name))}"
 
 
-def _mix(shares: Mapping[str, float]) -> str:
+def _format_shares(shares: Mapping[str, float]) -> str:
     return ", ".join(f"{name} {share:.0%}" for name, share in shares.items())

@@ -33,7 +33,7 @@ app = Group(help="Optimize the parameters of a program with CMA-ES.")
 Name = Annotated[str, Argument(help="The search ID, or a unique prefix.", ids="search")]
 
 
-def range_of(text: str) -> tuple[str, Range]:
+def parse_space_option(text: str) -> tuple[str, Range]:
     """Parse a `--space` value into a parameter name and its range, or exit with a usage error.
 
     Examples: `lr=1e-5..1e-2,log,start=1e-3`, `steps=100..900,integer` and `engine=mcts|policy`.
@@ -109,7 +109,7 @@ def start(
             priority=priority,
         )
         request = SearchStart(
-            space=dict(map(range_of, space or ())),
+            space=dict(map(parse_space_option, space or ())),
             search_id=search_id,
             config=config if tunes_heuristic else "",
             evaluation=item if template else None,

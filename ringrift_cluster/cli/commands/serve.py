@@ -24,7 +24,7 @@ FLAGS: dict[str, tuple[str, ...]] = {
     "stop_jobs": ("--stop-jobs/--leave-jobs",),
 }
 #: Types that click converts. All other settings are passed as strings, which `Settings` parses.
-CONVERTED = (bool, int, float, Path, Role, Network)
+CONVERTED_TYPES = (bool, int, float, Path, Role, Network)
 
 
 def serve(config: Path | None, **settings: Any) -> None:
@@ -56,7 +56,7 @@ def _options() -> Iterator[inspect.Parameter]:
         }
         if SecretStr in kinds:
             continue
-        kind = next((member for member in CONVERTED if member in kinds), str)
+        kind = next((member for member in CONVERTED_TYPES if member in kinds), str)
         flags = FLAGS.get(name, (f"--{name.replace('_', '-')}",))
         metavar = "PID" if name == "exit_with_parent" else None
         hidden = name == "fail_on_subscription_failure"

@@ -103,9 +103,9 @@ def change(
     value = msgspec.json.decode(bytes(current.value))
     for text in fields:
         path, new_value = name_and_value(text, "the field")
-        template_name = setting_fields.template_asked(path, value)
+        template_name = setting_fields.template_for_new_parameter(path, value)
         template = _template(call.client, template_name) if template_name else None
-        if template is not None and (problem := setting_fields.unread(path, template_name, template)):
+        if template is not None and (problem := setting_fields.unused_parameter_error(path, template_name, template)):
             raise fail(f"{problem}. If the program reads spec.json directly, use `settings set`.", EXIT_USAGE)
         try:
             setting_fields.change_field(name, value, path, new_value)

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from ringrift_cluster.cli.core.command import Group, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, fail, why_unusable
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, describe_file_error, fail
 from ringrift_cluster.cli.render.output import emit_json
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.operations.cluster import Dump
@@ -51,7 +51,7 @@ def dump(
 
 def offline(data_dir: Path, index: int | None, name: str) -> Dump:
     """Read the state from a voter's journal and snapshots, or from a follower's snapshot."""
-    from ringrift_cluster.raft.recovery import facts_of, read_offline
+    from ringrift_cluster.raft.recovery import read_metadata, read_offline
     from ringrift_cluster.raft.snapshot_store import load_snapshot
     from statemachine.snapshot_format import SnapshotDamaged
 
@@ -59,19 +59,19 @@ def offline(data_dir: Path, index: int | None, name: str) -> Dump:
     try:
         if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
             machine = read_offline(data_dir, index)
-            metadata = facts_of(data_dir)
-            return _dumped(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
+            metadata = read_metadata(data_dir)
+            return _build_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
         header, machine = load_snapshot(snapshot)
     except (RaftError, SnapshotDamaged, OSError) as error:
-        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     except LookupError as error:
         raise fail(f"{error.args[0]}.", EXIT_NOT_FOUND) from error
     if index not in (None, header.index):
         raise fail(f"{snapshot} contains only the state at entry {header.index}.", EXIT_NOT_FOUND)
-    return _dumped(machine, header.cluster_id, "", name)
+    return _build_dump(machine, header.cluster_id, "", name)
 
 
-def _dumped(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> Dump:
+def _build_dump(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> Dump:
     tables = rows_of(machine.state, name)
     return Dump(cluster_id, node_id, machine.index, machine.term, machine.chain.hex(), tables)
 
@@ -79,7 +79,7 @@ def _dumped(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> 
 def _row_lines(value: Dump, name: str) -> Iterable[Printable]:
     yield f"index {value.index}  term {value.term}  digest {value.digest}"
     rows = value.tables.get(name, {})
-    flat = [dict(_flat("", row)) for row in rows.values()]
+    flat = [dict(_flatten_row("", row)) for row in rows.values()]
     columns = list(dict.fromkeys(column for row in flat for column in row))
     yield Table(
         ["key", *columns], ([key, *(row.get(c, "") for c in columns)] for key, row in zip(rows, flat, strict=True))
@@ -87,10 +87,10 @@ def _row_lines(value: Dump, name: str) -> Iterable[Printable]:
     yield f"{len(rows)} rows"
 
 
-def _flat(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _flatten_row(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield a row's non-empty columns as text. The nested `spec` and `facts` objects get one column per field."""
     for name, value in row.items():
         if isinstance(value, dict) and prefix == "" and name in ("spec", "facts"):
-            yield from _flat(f"{name}.", value)
+            yield from _flatten_row(f"{name}.", value)
         elif value not in ("", None, [], {}):
             yield prefix + name, value if isinstance(value, str) else msgspec.json.encode(value).decode()

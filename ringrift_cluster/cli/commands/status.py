@@ -9,7 +9,7 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliCall
-from ringrift_cluster.cli.render.branch_rows import beside_parents, called
+from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
 from ringrift_cluster.cli.render.format import many, pairs, span
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.peers import PeerFilter
@@ -18,11 +18,11 @@ from statemachine.replica import NEVER_MS
 from statemachine.schema.peers import Peer
 
 #: How long `status` waits for a starting node. After that, the reason for the delay is reported.
-STARTS_S = 5.0
+STARTUP_WAIT_S = 5.0
 #: Exit code of `status --check` if there is a problem.
 EXIT_ATTENTION = 1
 #: Maximum number of unreachable nodes that `status` lists by name.
-MAX_SILENT = 5
+MAX_LISTED_UNREACHABLE = 5
 
 
 def status(
@@ -33,19 +33,19 @@ def status(
 
     The output reflects the view of the node that responds.
     """
-    with call.connect(retry_s=STARTS_S) as client:
+    with call.connect(retry_s=STARTUP_WAIT_S) as client:
         cluster_status, unreachable = client.status(), list[Peer]()
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
             unreachable = [peer for peer in peers if not peer.left]
         call.emit(cluster_status, lambda _: status_lines(cluster_status, unreachable))
-    if check and worries_of(cluster_status, unreachable):
+    if check and list_problems(cluster_status, unreachable):
         raise Exit(EXIT_ATTENTION)
 
 
 def status_lines(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
     """Yield a one-line summary and then the details. `silent` lists the nodes that are unexpectedly unreachable."""
-    problems = worries_of(value, silent)
+    problems = list_problems(value, silent)
     summary = f"{many(len(problems), 'problem needs', 'problems need')} attention" if problems else "all is well"
     yield summary if value.leader_id else "the cluster appears to be stalled: this node knows of no leader"
     queue = value.work_queue.by_status
@@ -65,26 +65,26 @@ def status_lines(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printab
             ["config", "games", "positions", "trained", "generations", "promotions", "champion"],
             (
                 (
-                    *(called(key, value.branches), totals.games, totals.positions, totals.training_jobs),
+                    *(config_label(key, value.branches), totals.games, totals.positions, totals.training_jobs),
                     *(totals.generations, totals.promotions, value.champions.get(key, "-")),
                 )
-                for key, totals in beside_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
+                for key, totals in group_under_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
                 if key  # Work items without a config are counted under the empty name.
             ),
         )
 
 
-def worries_of(value: Status, silent: Sequence[Peer]) -> list[str]:
+def list_problems(value: Status, silent: Sequence[Peer]) -> list[str]:
     """Return one message for each problem that needs attention."""
-    return [*_silence(value, silent), *_cluster_problems(value), *_node_problems(value)]
+    return [*_unreachable_node_problems(value, silent), *_cluster_problems(value), *_node_problems(value)]
 
 
-def _silence(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
-    for peer in silent[:MAX_SILENT]:
+def _unreachable_node_problems(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
+    for peer in silent[:MAX_LISTED_UNREACHABLE]:
         since = span(value.clock_ms - peer.heard_at_ms)
         yield f"{peer.peer} has been unreachable for {since}; see `ringrift-node why {peer.peer}`"
-    if len(silent) > MAX_SILENT:
-        yield f"{many(len(silent) - MAX_SILENT, 'more node')} unreachable; see `ringrift-node nodes`"
+    if len(silent) > MAX_LISTED_UNREACHABLE:
+        yield f"{many(len(silent) - MAX_LISTED_UNREACHABLE, 'more node')} unreachable; see `ringrift-node nodes`"
 
 
 def _cluster_problems(value: Status) -> Iterator[str]:

@@ -11,7 +11,7 @@ import click
 import msgspec
 from click.exceptions import Exit
 
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, Reason, fail
 from ringrift_cluster.cli.render.format import span
@@ -22,7 +22,7 @@ from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
 from statemachine.types import Scope
 
 #: Disk space reserved for a secret and its newline.
-ROOM_BYTES = 1024
+RESERVED_BYTES = 1024
 
 app = Group(help="Manage API tokens. Requires an admin token or the root token.")
 
@@ -50,11 +50,11 @@ def create(
     """Create a token and show its secret once."""
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
     if out is None:
-        call.emit(call.client.token_create(request), _made_lines)
+        call.emit(call.client.token_create(request), _created_lines)
         return
     created = create_into(call.client, request, out)
     call.emit(
-        msgspec.structs.replace(created, secret=""), lambda value: [*_made_line(value), f"secret written to {out}"]
+        msgspec.structs.replace(created, secret=""), lambda value: [*_created_line(value), f"secret written to {out}"]
     )
 
 
@@ -64,16 +64,16 @@ def create_into(client: Client, request: NewToken, out: Path) -> Made:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
-        raise _no_file(out, error) from error
+        raise _file_creation_error(out, error) from error
     created = None
     try:
         # Detect a full disk before creating the token, whose secret would otherwise be lost.
-        os.write(descriptor, bytes(ROOM_BYTES))
+        os.write(descriptor, bytes(RESERVED_BYTES))
         created = client.token_create(request)
         os.lseek(descriptor, 0, os.SEEK_SET)
         os.ftruncate(descriptor, os.write(descriptor, f"{created.secret}\n".encode()))
     except OSError as error:
-        raise _no_file(out, error) from error
+        raise _file_creation_error(out, error) from error
     finally:
         os.close(descriptor)
         if created is None:
@@ -81,16 +81,16 @@ def create_into(client: Client, request: NewToken, out: Path) -> Made:
     return created
 
 
-def _no_file(out: Path, error: OSError) -> Exit:
-    return fail(f"cannot create {out} ({trouble_with(out, error)}); pass a new file name to --out.", EXIT_USAGE)
+def _file_creation_error(out: Path, error: OSError) -> Exit:
+    return fail(f"cannot create {out} ({diagnose_error(out, error)}); pass a new file name to --out.", EXIT_USAGE)
 
 
-def _made_line(value: Made) -> Iterable[str]:
+def _created_line(value: Made) -> Iterable[str]:
     yield f"created token {value.name} with scope {value.scope} (entry {value.index})"
 
 
-def _made_lines(value: Made) -> Iterable[Printable]:
-    yield from _made_line(value)
+def _created_lines(value: Made) -> Iterable[Printable]:
+    yield from _created_line(value)
     yield "secret (shown only once):"
     yield value.secret
 

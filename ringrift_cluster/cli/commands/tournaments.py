@@ -19,7 +19,7 @@ app = Group(help="Run tournaments between models and baselines.")
 #: If a tournament has more matches than this, only the open matches are listed.
 MAX_LISTED = 66
 #: The heading of each part of a bracket.
-PARTS = {"": "", "upper": "\nUpper bracket", "lower": "\nLower bracket", "final": "\nFinal"}
+BRACKET_HEADINGS = {"": "", "upper": "\nUpper bracket", "lower": "\nLower bracket", "final": "\nFinal"}
 
 
 @app.command("start")
@@ -94,7 +94,7 @@ def _tournament_lines(value: Tournament) -> Iterable[Printable]:
             "games_won": lambda row: f"{row.game_points:g}/{row.games}",
         },
     )
-    for part, title in PARTS.items() if "elimination" in value.format else ():
+    for part, title in BRACKET_HEADINGS.items() if "elimination" in value.format else ():
         if lines := draw(value.matches, part, name):
             yield "\n".join([title, *lines])
     if "elimination" not in value.format:

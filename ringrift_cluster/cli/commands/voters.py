@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 voters_app = Group(help="List, add and remove voting nodes.")
 
 #: Voter states that do not include the time of the voter's last response.
-UNHEARD = frozenset({"unknown", "heard", "silent"})
+STATES_WITHOUT_RESPONSE_TIME = frozenset({"unknown", "heard", "silent"})
 
 Request = Annotated[
     str, Option("--request-id", help="Idempotency key. Reuse the ID of an earlier request to retry it safely.")
@@ -40,7 +40,9 @@ def voter_lines(value: VoterList) -> Iterable[Printable]:
         "voter=node_id role state match lag answered raft http log note=detail",
         {
             "match": lambda row: row.match or "-",
-            "answered": lambda row: f"{span(row.silent_ms)} ago" if row.silent_ms or row.state not in UNHEARD else "-",
+            "answered": lambda row: (
+                f"{span(row.silent_ms)} ago" if row.silent_ms or row.state not in STATES_WITHOUT_RESPONSE_TIME else "-"
+            ),
             "raft": lambda row: row.raft_address or "-",
             "http": lambda row: row.address or "-",
             "log": lambda row: row.log_id[:12] or "-",
@@ -62,7 +64,7 @@ def add(
     The follower must have caught up with the Raft log. If the node is already a voter, its new address is recorded.
     """
     call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
-    call.follow_voters(call.client)
+    call.save_voter_addresses(call.client)
 
 
 @voters_app.command()
@@ -76,7 +78,7 @@ def remove(
     The node's Raft log is moved aside, not deleted.
     """
     call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
-    call.follow_voters(call.client)
+    call.save_voter_addresses(call.client)
 
 
 def _change_lines(value: VotersChanged) -> Iterable[Printable]:

@@ -24,14 +24,14 @@ def why(call: CliCall, name: Annotated[str, Argument(help="A node ID or a work i
     try:
         view = call.client.peer(name)
     except NotFound:
-        call.emit(_of_item(call.client, name), lines_of)
+        call.emit(_explain_item(call.client, name), explanation_lines)
         return
     if view.why is None:
         raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
-    call.emit(view.why, lambda explanation: chain(lines_of(explanation), _gpus(call, view.peer)))
+    call.emit(view.why, lambda explanation: chain(explanation_lines(explanation), _gpus(call, view.peer)))
 
 
-def _of_item(client: Client, name: str) -> Why:
+def _explain_item(client: Client, name: str) -> Why:
     try:
         return client.why(name)
     except NotFound as error:
@@ -58,7 +58,7 @@ def _gpus(call: CliCall, peer: Peer) -> Iterable[Printable]:
         yield f"  GPU {number} {gpu.name}: {usage}{': ' if parts else ''}{', '.join(parts)}"
 
 
-def lines_of(value: Why) -> Iterable[Printable]:
+def explanation_lines(value: Why) -> Iterable[Printable]:
     """Yield the summary, followed by each reason that the summary does not already mention."""
     yield value.sentence
     for reason in value.reasons:

@@ -12,7 +12,7 @@ from click.exceptions import Exit
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.commands.jobs import jobs_table
-from ringrift_cluster.cli.commands.why import lines_of
+from ringrift_cluster.cli.commands.why import explanation_lines
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
@@ -26,11 +26,11 @@ from ringrift_cluster.cli.core.context import (
     Reason,
     fail,
     name_and_value,
-    note_others,
     read_text,
+    warn_unknown_filter,
 )
 from ringrift_cluster.cli.render.format import ago, one_line, pairs, short
-from ringrift_cluster.cli.render.lineage import lines_about
+from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
@@ -76,7 +76,7 @@ def add(
     if (file is None) == (work_type is None):
         raise fail("work add requires either a work type or --file, but not both.", EXIT_USAGE)
     if file is not None:
-        items = _items_of(file)
+        items = _read_items(file)
     else:
         base_item = NewWork(
             work_type=work_type or "",
@@ -84,14 +84,14 @@ def add(
             config=config,
             template=template,
             params=dict(name_and_value(text, "--param") for text in param or ()),
-            needs=_needs_of(needs),
+            needs=_parse_needs(needs),
             depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
             priority=priority,
         )
         items = [base_item] if count == 1 else [_numbered(base_item, number) for number in range(1, count + 1)]
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
-        inputs = tuple(_input_of(text, config, call.client) for text in input_)
+        inputs = tuple(_parse_input(text, config, call.client) for text in input_)
         items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
     if len(items) == 1:
         call.emit(call.client.work_add(items[0]), _added_line)
@@ -102,7 +102,7 @@ def add(
         raise Exit(EXIT_REFUSED)
 
 
-def bytes_of(text: str) -> int:
+def parse_size(text: str) -> int:
     """Parse a size such as `8589934592`, `8GiB`, `8G` (the same) or `8GB` (decimal), or exit with a usage error."""
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *(?:([kmgt])(i?)(b?))?b?", text.strip().lower())
     if match is None:
@@ -112,7 +112,7 @@ def bytes_of(text: str) -> int:
     return round(float(number) * base ** (" kmgt".index(unit) if unit else 0))
 
 
-def _needs_of(text: str) -> Needs | None:
+def _parse_needs(text: str) -> Needs | None:
     """Parse a `--needs` value such as `gpus=1,labels=fast,labels=nvlink`."""
     if not text:
         return None
@@ -121,7 +121,7 @@ def _needs_of(text: str) -> Needs | None:
         if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
             fields[field] = [*fields.get(field, ()), value]
         elif name.endswith("_bytes"):
-            fields[name] = str(bytes_of(value))
+            fields[name] = str(parse_size(value))
         else:
             fields[name] = value
     try:
@@ -130,7 +130,7 @@ def _needs_of(text: str) -> Needs | None:
         raise fail(f"invalid --needs: {describe_error(error, Needs)}.", EXIT_USAGE) from error
 
 
-def _input_of(text: str, config: str, client: Client) -> NewInput:
+def _parse_input(text: str, config: str, client: Client) -> NewInput:
     """Parse NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT into an input, and upload the file if one is named."""
     name, value = name_and_value(text, "--input")
     if re.fullmatch(HEX, value):
@@ -148,10 +148,10 @@ def _input_of(text: str, config: str, client: Client) -> NewInput:
     return NewInput(name, work=work, output=output)
 
 
-def _items_of(file: str) -> list[NewWork]:
+def _read_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
-        values = _cleaned(text_files.parse_json_lines(read_text(file)))
+        values = _normalize_json(text_files.parse_json_lines(read_text(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return decode_values(values, list[NewWork])
         document = values[0]
@@ -162,12 +162,12 @@ def _items_of(file: str) -> list[NewWork]:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
 
 
-def _cleaned(value: Any) -> Any:
+def _normalize_json(value: Any) -> Any:
     """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
     if isinstance(value, dict):
-        return {name: _cleaned(child) for name, child in value.items() if child is not None}
+        return {name: _normalize_json(child) for name, child in value.items() if child is not None}
     if isinstance(value, list):
-        return list(map(_cleaned, value))
+        return list(map(_normalize_json, value))
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
@@ -215,7 +215,7 @@ def listing(
     call.emit_list(page, columns, cells, note=note, config=config)
     if work_type and not page.items:
         newest = call.client.work_list(WorkFilter(limit=1000)).items
-        note_others("type", work_type, (row.spec.work_type for row in newest))
+        warn_unknown_filter("type", work_type, (row.spec.work_type for row in newest))
 
 
 @app.command("show")
@@ -228,7 +228,7 @@ def show(call: CliCall, work_id: Item) -> None:
 def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
     row = value.work
     ended = f" {ago(row.finished_at_ms, clock_ms)}" if row.finished_at_ms else ""
-    first, *more = lines_of(value.why)
+    first, *more = explanation_lines(value.why)
     yield f"{row.spec.work}: {row.status}{ended}" + (f" - {first}" if first != f"it is {row.status}" else "")
     yield from more
     spec = row.spec
@@ -244,10 +244,12 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "reason": "" if row.reason in value.why.sentence else one_line(row.reason),
         "counts": pairs(row.counts),
         "metrics": pairs(row.metrics),
-        "reproduces": _made_again(value),
+        "reproduces": _reproduction_text(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(
-            dict(lines_about(value.derivation, value.names, row.finished_at_ms or clock_ms)) if value.derivation else {}
+            dict(provenance_lines(value.derivation, value.names, row.finished_at_ms or clock_ms))
+            if value.derivation
+            else {}
         ),
         "logs": f"ringrift-node logs {row.spec.work}.{row.grants} [--stream stderr]" if row.grants else "",
     }
@@ -260,7 +262,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         yield f"\nerror of {value.jobs[0].job}:\n{error}"
 
 
-def _made_again(value: WorkView) -> str:
+def _reproduction_text(value: WorkView) -> str:
     """Describe which model a work item reproduces, and whether the result is identical."""
     if not (reproduction := value.work.reproduces):
         return ""

@@ -87,7 +87,7 @@ class Option(Argument):
         return [name, *(self.flags or [f"{flag}/--no-{flag[2:]}" if kind is bool else flag])]
 
 
-class OneOf(click.Choice[Any]):
+class EnumChoice(click.Choice[Any]):
     """A choice among the values of an enum. By default, click accepts the member names instead."""
 
     def normalize_choice(self, choice: Any, ctx: click.Context | None) -> str:
@@ -296,7 +296,7 @@ def _type(kind: Any, declaration: Argument) -> Any:
     if kind is Path:
         return click.Path(path_type=Path)
     if isinstance(kind, type) and issubclass(kind, Enum):
-        return OneOf(kind, case_sensitive=False)
+        return EnumChoice(kind, case_sensitive=False)
     if (declaration.min, declaration.max) != (None, None):
         return (click.IntRange if kind is int else click.FloatRange)(declaration.min, declaration.max)  # type: ignore[arg-type]
     return kind

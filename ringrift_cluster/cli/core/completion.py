@@ -27,9 +27,9 @@ from ringrift_cluster.client import ClientError
 
 NAME = "ringrift-node"
 #: The environment variable through which the shell sends completion requests to click.
-VARIABLE = "_RINGRIFT_NODE_COMPLETE"
+COMPLETE_VARIABLE = "_RINGRIFT_NODE_COMPLETE"
 #: Timeout for the cluster request that a Tab press triggers.
-PATIENCE_S = 1.0
+REQUEST_TIMEOUT_S = 1.0
 SHELLS = ("bash", "zsh", "fish")
 #: The script needs `compdef`. It is sourced, because through `fpath` it registers itself again and loses a Tab press.
 ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
@@ -45,7 +45,7 @@ def names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionIte
     )
     with redirect_stderr(StringIO()):
         try:
-            with call.connect(timeout_s=PATIENCE_S, retry_s=0.0) as client:
+            with call.connect(timeout_s=REQUEST_TIMEOUT_S, retry_s=0.0) as client:
                 candidates = [
                     entry for kind in kinds.split() for entry in KINDS[kind](client, params.get("config") or "")
                 ]
@@ -77,16 +77,16 @@ class Bash(BashComplete):
         return f"{item.type},{item.value.removeprefix(self._before)}"
 
 
-def answer_former(cli: click.Command, shell: str) -> bool:
+def complete_for_legacy_script(cli: click.Command, shell: str) -> bool:
     """Respond to a completion script installed by an earlier release, and return whether there are completions."""
     if shell == "bash":
-        bash = Bash(cli, {}, NAME, VARIABLE)
+        bash = Bash(cli, {}, NAME, COMPLETE_VARIABLE)
         items = bash.get_completions(*bash.get_completion_args())
         click.echo("\n".join(bash.format_completion(item).partition(",")[2] for item in items))
         return bool(items)
     typed = os.environ.get("_TYPER_COMPLETE_ARGS", "")
     words = [*split_arg_string(typed)[1:], *([""] if typed.endswith(" ") else [])]
-    items = ShellComplete(cli, {}, NAME, VARIABLE).get_completions(words[:-1], words[-1] if words else "")
+    items = ShellComplete(cli, {}, NAME, COMPLETE_VARIABLE).get_completions(words[:-1], words[-1] if words else "")
     if shell == "zsh":
         click.echo(shlex.join(["compadd", "-U", "--", *(item.value for item in items)]))
     elif os.environ.get("_TYPER_COMPLETE_FISH_ACTION") == "get-args":
@@ -111,7 +111,7 @@ def _shell() -> str:
 def _script(shell: str) -> str:
     completion_class = get_completion_class(shell)
     assert completion_class is not None  # click supports every shell in SHELLS.
-    return completion_class(click.Command(NAME), {}, NAME, VARIABLE).source()
+    return completion_class(click.Command(NAME), {}, NAME, COMPLETE_VARIABLE).source()
 
 
 def show() -> None:

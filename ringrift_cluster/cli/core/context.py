@@ -147,19 +147,19 @@ def fail(message: str, code: int) -> Exit:
 
 def file_error(error: Exception) -> str:
     """Describe why a file cannot be read, without the error number."""
-    return _trouble(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
+    return _describe_os_error(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
 
 
-def why_unusable(path: Path, error: Exception) -> str:
+def describe_file_error(path: Path, error: Exception) -> str:
     """Describe why a node's files cannot be used. Add the path to OS errors, which report only the cause."""
-    return f"cannot use {path}: {_trouble(path, error)}" if isinstance(error, OSError) else str(error)
+    return f"cannot use {path}: {_describe_os_error(path, error)}" if isinstance(error, OSError) else str(error)
 
 
-def _trouble(path: Path, error: OSError) -> str:
+def _describe_os_error(path: Path, error: OSError) -> str:
     """Describe an OS error. The import is deferred because it is slow."""
-    from executors.storage.disk_errors import trouble_with
+    from executors.storage.disk_errors import diagnose_error
 
-    return str(trouble_with(path, error))
+    return str(diagnose_error(path, error))
 
 
 def read_text(value: str) -> str:
@@ -185,7 +185,7 @@ def read_text(value: str) -> str:
 T = TypeVar("T")
 
 #: The command that lists each kind of resource.
-LISTS = {"node": "nodes", "item": "work list"}
+LIST_COMMANDS = {"node": "nodes", "item": "work list"}
 #: Shown when the training pipeline has no game configs.
 NO_CONFIGS = (
     "no game configs are defined, so no self-play is scheduled; run `ringrift-node settings seed fleet` to create 12"
@@ -193,7 +193,7 @@ NO_CONFIGS = (
 )
 
 #: Delay before a waiting command prints a notice, and the interval at which the delay is checked.
-QUIET_S, LOOK_S = 1.0, 0.2
+WAIT_NOTICE_DELAY_S, POLL_INTERVAL_S = 1.0, 0.2
 #: How long failed requests are retried after a node has responded, and before any node has responded.
 RETRY_S, CONTACT_S = 15.0, 2.0
 
@@ -230,19 +230,19 @@ class CliCall:
         return self._open.enter_context(self.connect())
 
     @property
-    def _own(self) -> OwnCluster | None:
+    def _saved_cluster(self) -> OwnCluster | None:
         """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
         saved_cluster = own_cluster()
         return (
             saved_cluster
-            if saved_cluster and {*secured(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
+            if saved_cluster and {*with_https(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
             else None
         )
 
     @property
     def ca(self) -> Path | None:
         """The cluster's CA certificate file, or None if the cluster does not use TLS."""
-        if saved_cluster := self._own:
+        if saved_cluster := self._saved_cluster:
             return saved_cluster.ca
         ca_path = os.environ.get("RINGRIFT_TLS_CA")
         return Path(ca_path).expanduser() if ca_path else None
@@ -252,11 +252,11 @@ class CliCall:
         """The token file, or None if the token was given directly or there is no token."""
         if self.token or self.token_file:
             return self.token_file
-        return self._own.token if self._own else None
+        return self._saved_cluster.token if self._saved_cluster else None
 
-    def follow_voters(self, client: Client) -> None:
+    def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
-        if saved_cluster := self._own:
+        if saved_cluster := self._saved_cluster:
             saved_cluster.keep_addresses(row.address for row in client.voters().voters if row.address)
 
     @contextmanager
@@ -271,7 +271,7 @@ class CliCall:
             except (OSError, text_files.BadText) as error:
                 raise fail(f"cannot read the token file {file} ({file_error(error)}).", EXIT_USAGE) from error
         if ca is not None:
-            api = secured(api)
+            api = with_https(api)
         try:
             retry_period_s = RETRY_S if retry_s is None else retry_s
             client = Client(
@@ -294,7 +294,7 @@ class CliCall:
             except UnicodeEncodeError as error:
                 raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
             except ClientError as error:
-                suggestions = _nearest_to(client, error) if isinstance(error, NotFound) else ""
+                suggestions = _suggest_for_error(client, error) if isinstance(error, NotFound) else ""
                 raise fail(f"{error}{suggestions}{advice(error, api, ca)}", exit_code(error)) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
@@ -316,7 +316,7 @@ class CliCall:
             note = f"{note}; more results: increase --limit".lstrip("; ")
         self.emit(value, lambda _: [Table.of(rows, columns, cells, now_ms), *filter(None, [note])])
         if not rows:
-            note_unknown(self.client, config)
+            warn_unknown_config(self.client, config)
 
 
 def nearest_names(client: Client, name: str, *kinds: str) -> str:
@@ -327,15 +327,18 @@ def nearest_names(client: Client, name: str, *kinds: str) -> str:
         existing_names = [str(entry) for kind in kinds for entry in resource_names.KINDS[kind](client, "")]
     except ClientError:
         existing_names = []
-    return nearest(name, existing_names) or f"; see {' and '.join(f'`ringrift-node {LISTS[kind]}`' for kind in kinds)}"
+    return (
+        nearest(name, existing_names)
+        or f"; see {' and '.join(f'`ringrift-node {LIST_COMMANDS[kind]}`' for kind in kinds)}"
+    )
 
 
-def _nearest_to(client: Client, error: NotFound) -> str:
+def _suggest_for_error(client: Client, error: NotFound) -> str:
     match = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
     return nearest_names(client, match[2], "node" if match[1] in ("peer", "node") else "item") if match else ""
 
 
-def note_unknown(client: Client, config: str) -> None:
+def warn_unknown_config(client: Client, config: str) -> None:
     """Print a warning with the existing game configs to stderr if `config` does not exist."""
     if config:
         try:
@@ -344,7 +347,7 @@ def note_unknown(client: Client, config: str) -> None:
             print_text(f"ringrift-node: {error}", err=True)
 
 
-def note_others(field_name: str, value: str, names: Iterable[str]) -> None:
+def warn_unknown_filter(field_name: str, value: str, names: Iterable[str]) -> None:
     """Print a warning with the existing values to stderr if the filter value `given` is not among `names`."""
     existing_values = dict.fromkeys(names)
     if value not in existing_values:
@@ -367,9 +370,9 @@ def _report_waiting(session: Session) -> Iterator[None]:
 
     def poll() -> None:
         notice_pending = True
-        while not finished.wait(LOOK_S):
+        while not finished.wait(POLL_INTERVAL_S):
             since_s = session.waits_since
-            if since_s is None or time.monotonic() - since_s < QUIET_S:
+            if since_s is None or time.monotonic() - since_s < WAIT_NOTICE_DELAY_S:
                 continue
             if session.trouble:
                 print_text(f"ringrift-node: {session.trouble}; still trying", err=True)
@@ -409,7 +412,7 @@ def exit_code(error: ClientError) -> int:
     return EXIT_REFUSED
 
 
-def secured(api: str) -> str:
+def with_https(api: str) -> str:
     """Return the addresses with https applied to the default address and to any address without a scheme."""
     if api == DEFAULT_API:
         return api.replace("http:", "https:")

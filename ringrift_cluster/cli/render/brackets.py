@@ -14,7 +14,7 @@ Key = tuple[str, int, int]
 FINAL = "final"
 
 
-def key_of(match: str) -> Key:
+def parse_match_name(match: str) -> Key:
     """Parse a match name, such as `upper-2.1` into ("upper", 2, 1). A missing match number defaults to 1."""
     part, _, rest = match.rpartition("-")
     number, _, table = rest.partition(".")
@@ -23,7 +23,9 @@ def key_of(match: str) -> Key:
 
 def draw(matches: Sequence[MatchView], part: str, name: Callable[[str], str]) -> list[str]:
     """Draw one part of a bracket as a tree, with each winner to the right of its match. `name` formats a player."""
-    matches_by_key = {key: match_view for match_view in matches if (key := key_of(match_view.match))[0] == part}
+    matches_by_key = {
+        key: match_view for match_view in matches if (key := parse_match_name(match_view.match))[0] == part
+    }
     last_round = max((number for _, number, _ in matches_by_key), default=0)
     # A second final has the same players as the first, so each final is a separate tree.
     roots = range(1, last_round + 1) if part == FINAL else range(last_round, last_round + 1) if last_round else ()
@@ -35,17 +37,17 @@ def _match(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[st
     sides = [
         _match(matches_by_key, feeder_key, name)
         if feeder_key is not None and feeder_key in matches_by_key
-        else ([_called(side, name)], 0)
-        for side, feeder_key in zip((match_view.a, match_view.b), _before(key), strict=True)
+        else ([_player_label(side, name)], 0)
+        for side, feeder_key in zip((match_view.a, match_view.b), _feeder_matches(key), strict=True)
         if side != ""
     ]
     if len(sides) == 1:
         return sides[0]
     upper, lower = sides
-    return _joined(upper, lower, _result(match_view, name))
+    return _join_blocks(upper, lower, _result(match_view, name))
 
 
-def _before(key: Key) -> tuple[Key | None, Key | None]:
+def _feeder_matches(key: Key) -> tuple[Key | None, Key | None]:
     """Return the keys of the matches in the same bracket part whose winners play in this match."""
     part, number, table = key
     if part == FINAL:
@@ -56,7 +58,7 @@ def _before(key: Key) -> tuple[Key | None, Key | None]:
     return (part, number - 1, 2 * table - 1), (part, number - 1, 2 * table)
 
 
-def _called(side: str | None, name: Callable[[str], str]) -> str:
+def _player_label(side: str | None, name: Callable[[str], str]) -> str:
     return "?" if side is None else name(side)
 
 
@@ -73,7 +75,7 @@ def _result(match_view: MatchView, name: Callable[[str], str]) -> str:
     )
 
 
-def _joined(upper: Block, lower: Block, text: str) -> Block:
+def _join_blocks(upper: Block, lower: Block, text: str) -> Block:
     """Stack two blocks and connect their winners with lines that lead to `text`."""
     lines = [*upper[0], "", *lower[0]]
     first, last = upper[1], len(upper[0]) + 1 + lower[1]

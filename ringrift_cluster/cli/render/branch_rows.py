@@ -11,12 +11,12 @@ R = TypeVar("R")
 Branches = Mapping[str, BranchOf]
 
 
-def called(config: str, branches: Branches) -> str:
+def config_label(config: str, branches: Branches) -> str:
     """Return the table label of a game config. The ID is not shortened, because commands need the complete ID."""
     return f"{config} (branch)" if config in branches else config
 
 
-def beside_parents(rows: Iterable[R], config_of: Callable[[R], str], branches: Branches) -> list[R]:
+def group_under_parents(rows: Iterable[R], config_of: Callable[[R], str], branches: Branches) -> list[R]:
     """Return the rows in their original order, with each branch's rows moved below the last row of its parent."""
     indexed_rows = list(enumerate(rows))
     last_index = {config_of(row): index for index, row in indexed_rows}

@@ -12,7 +12,7 @@ from statemachine.settings.projects import DIRTY
 HOUR_MS = 3_600_000
 
 
-def lines_about(value: Derivation, names: Mapping[str, str], made_ms: int) -> Iterator[tuple[str, str]]:
+def provenance_lines(value: Derivation, names: Mapping[str, str], made_ms: int) -> Iterator[tuple[str, str]]:
     """Yield a label and a text for each known part of a derivation.
 
     `names` maps model digests to display names. `made_ms` is the time at which the job finished.

@@ -41,12 +41,12 @@ def emit(value: T, as_json: bool, render: Callable[[T], Iterable[Printable]]) ->
     if as_json:
         emit_json(value)
         return
-    width = _width_of(sys.stdout)
+    width = _output_width(sys.stdout)
     for part in render(value):
         print_text(part if isinstance(part, str) else "\n".join(part.lines(width)))
 
 
-def _width_of(stream: TextIO) -> int:
+def _output_width(stream: TextIO) -> int:
     if not stream.isatty():
         return sys.maxsize
     from shutil import get_terminal_size
@@ -59,12 +59,12 @@ def print_text(text: str, *, err: bool = False) -> None:
 
     Only the first line is wrapped to the terminal width, because later lines contain tables, JSON or program errors.
     """
-    text, width = printable(text, "\n"), _width_of(sys.stderr if err else sys.stdout)
+    text, width = printable(text, "\n"), _output_width(sys.stderr if err else sys.stdout)
     first, *more = text.split("\n", 1)
-    click.echo("\n".join([_folded(first, width) if len(first) > width else first, *more]), err=err)
+    click.echo("\n".join([_wrap_text(first, width) if len(first) > width else first, *more]), err=err)
 
 
-def _folded(text: str, width: int) -> str:
+def _wrap_text(text: str, width: int) -> str:
     """Wrap text at word boundaries. Commands in backquotes are not split, so that they can be copied."""
     from textwrap import fill
 

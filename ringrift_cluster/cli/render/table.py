@@ -17,11 +17,11 @@ Cells = Mapping[str, Callable[[Any], object]]
 #: A column specification, such as `games`, `node=peer.name` or `score=wins:.1%`.
 COLUMN = re.compile("([^=:]+)=?([^:]*):?(.*)")
 #: Columns that contain models or players. Their digests can be shortened, because commands accept a prefix.
-MODELS = frozenset({"model", "parent", "champion", "candidate", "opponent", "player", "winner", "a", "b"})
+MODEL_COLUMNS = frozenset({"model", "parent", "champion", "candidate", "opponent", "player", "winner", "a", "b"})
 #: The separator between columns, and the indentation of cells that are moved below their row.
 GAP, INDENT = "  ", "    "
 #: Width that is sufficient for the last column. Text that does not fit is printed below its row.
-ROOM = 16
+LAST_COLUMN_WIDTH = 16
 
 
 @dataclass(frozen=True)
@@ -59,20 +59,20 @@ class Table:
             yield self.empty
             return
         if sum(_widths([names, *rows])) + len(GAP) * (len(names) - 1) > width:
-            models = [name in MODELS for name in names]
+            models = [name in MODEL_COLUMNS for name in names]
             rows = [[short(text) if model else text for text, model in zip(row, models, strict=True)] for row in rows]
         widths = _widths([names, *rows])
         empty = [not any(row[column] for row in rows) for column in range(len(names))]
         numeric_columns = {column for row in rows for column, text in enumerate(row) if isinstance(text, Quantity)}
-        inline_columns, last_width, gap = _beside(widths, empty, width)
+        inline_columns, last_width, gap = _fit_columns(widths, empty, width)
         for row in [names, *rows]:
             too_long = row is not names and _width(row[inline_columns[-1]]) > last_width and len(inline_columns) > 1
             row_columns = inline_columns[:-1] if too_long else inline_columns
             padding = [" " * (column_width - _width(text)) for column_width, text in zip(widths, row, strict=True)]
             cells = (padding[n] + row[n] if n in numeric_columns else row[n] + padding[n] for n in row_columns)
-            yield from _folded([gap.join(cells).rstrip()], width) or [""]
+            yield from _wrap_parts([gap.join(cells).rstrip()], width) or [""]
             moved_cells = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in row_columns]
-            for line in _folded(moved_cells, width - len(INDENT)) if row is not names else ():
+            for line in _wrap_parts(moved_cells, width - len(INDENT)) if row is not names else ():
                 yield INDENT[: width - _width(line)] + line
 
 
@@ -100,19 +100,19 @@ def _text(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
     )
 
 
-def _beside(widths: Sequence[int], empty: Sequence[bool], width: int) -> tuple[list[int], int, str]:
+def _fit_columns(widths: Sequence[int], empty: Sequence[bool], width: int) -> tuple[list[int], int, str]:
     """Return the columns that fit on one line, the width available to the last of them, and the separator."""
     columns = list(range(len(widths)))
     while True:
         for gap in (GAP, " "):
             remaining_width = width - sum(widths[column] + len(gap) for column in columns[:-1])
-            if remaining_width >= min(widths[columns[-1]], ROOM) or len(columns) == 1:
+            if remaining_width >= min(widths[columns[-1]], LAST_COLUMN_WIDTH) or len(columns) == 1:
                 return columns, remaining_width, gap
         # Remove empty columns first, then the widest column.
         columns.remove(max(columns[:0:-1], key=lambda column: (empty[column], widths[column])))
 
 
-def _folded(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]:
+def _wrap_parts(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]:
     """Join the parts into lines of at most `width`. Long parts wrap at spaces, and long words are split unless they are
     IDs.
     """
@@ -122,7 +122,7 @@ def _folded(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]
         if _width(joined) <= width:
             lines[-1] = joined
         elif " " in part:
-            lines += _folded(part.split(" "), width, " ")
+            lines += _wrap_parts(part.split(" "), width, " ")
         elif part and is_name(part):
             lines.append(part)
         else:

@@ -15,7 +15,7 @@ from ringrift_cluster.client.session import Emit, Failed, Flow, Next, StreamFlow
 from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
-from ringrift_cluster.protocol.history import MAIN, History, HistoryQuery
+from ringrift_cluster.protocol.history import DEFAULT_SERIES, History, HistoryQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
 from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.status import Status
@@ -100,7 +100,7 @@ class ClusterOperations(Resource):
 
         Times are Unix timestamps in seconds. Negative values are relative to now.
         """
-        query = HistoryQuery(series=",".join(series or MAIN), begin=begin, end=end, step=step)
+        query = HistoryQuery(series=",".join(series or DEFAULT_SERIES), begin=begin, end=end, step=step)
         return self.session.get("/metrics/history", History, query)
 
     @operation

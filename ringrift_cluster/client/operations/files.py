@@ -48,13 +48,15 @@ class FileOperations(Resource):
     @operation
     def upload(self, path: Path, *, kind: str = "file", config: str = "") -> Flow[str]:
         """Upload a file in chunks through one node and return its digest. A `model` file becomes a candidate model."""
-        stored = yield from self._send(path, {"kind": kind, "config": config} if config else {"kind": kind})
+        stored = yield from self._upload_chunks(path, {"kind": kind, "config": config} if config else {"kind": kind})
         return stored.digest
 
     @operation
     def add_games(self, path: Path, config: str, games: int, *, name: str = "") -> Flow[Stored]:
         """Upload a games file, whose games count as newly played. In the result, `new` is false if already counted."""
-        return self._send(path, {"kind": "games", "config": config, "games": str(games), "name": name or path.name})
+        return self._upload_chunks(
+            path, {"kind": "games", "config": config, "games": str(games), "name": name or path.name}
+        )
 
     @operation
     def games(self, config: str, *, limit: int = 100, after: str = "") -> Flow[GamesFiles]:
@@ -78,7 +80,7 @@ class FileOperations(Resource):
         response = yield from self.session.ask("POST", "/games/play", body=body, headers=headers)
         return msgspec.json.decode(response.body, type=Played)
 
-    def _send(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
+    def _upload_chunks(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
         import hashlib  # Imported lazily because it loads OpenSSL, which most commands do not need.
 
         with path.open("rb") as file:

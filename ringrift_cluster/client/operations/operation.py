@@ -84,19 +84,21 @@ class Lines(Generic[T]):
 
     def __init__(self, decoder: msgspec.json.Decoder[T], what: str) -> None:
         self._decoder = decoder
-        self._what = what
-        self._rest = b""
+        self._description = what
+        self._partial_line = b""
 
     def take(self, chunk: bytes) -> Iterator[T]:
         """Decode and yield each line that `chunk` completes. Raises Invalid."""
-        *lines, self._rest = (self._rest + chunk).split(b"\n")
-        if len(self._rest) > MAX_LINE_BYTES:
-            raise Invalid(ProblemDocument("unexpected", f"{self._what} exceeds the limit of {MAX_LINE_BYTES} bytes"))
+        *lines, self._partial_line = (self._partial_line + chunk).split(b"\n")
+        if len(self._partial_line) > MAX_LINE_BYTES:
+            raise Invalid(
+                ProblemDocument("unexpected", f"{self._description} exceeds the limit of {MAX_LINE_BYTES} bytes")
+            )
         for line in filter(None, lines):
             try:
                 yield self._decoder.decode(line)
             except UNDECODABLE as error:
-                raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._what}: {error}")) from error
+                raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._description}: {error}")) from error
 
 
 def with_id(session: Session, new: N, field: str, kind: str) -> N:

@@ -8,7 +8,7 @@ from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, Page
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, Revocation, TokenList
-from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 
 
 class TokenOperations(Resource):
@@ -27,8 +27,8 @@ class TokenOperations(Resource):
 
         The client generates the secret and sends only its hash, so the secret is not lost if a response is lost.
         """
-        secret = fresh_secret()
-        body = msgspec.structs.replace(token, sha256=hash_of(secret))
+        secret = generate_secret()
+        body = msgspec.structs.replace(token, sha256=hash_secret(secret))
         response = yield from self.session.change("/tokens", Made, body)
         return msgspec.structs.replace(response, secret=secret)
 

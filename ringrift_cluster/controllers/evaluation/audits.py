@@ -12,7 +12,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork
 from statemachine.indexes.matches import AUDIT
@@ -23,22 +23,22 @@ from statemachine.state import State
 from statemachine.work.availability import REACHABLE
 
 #: Number of most recent matches that are considered for an audit.
-LATEST = 500
+MAX_RECENT_MATCHES = 500
 #: An audit expires if it has been pending for this long.
 TTL_MS = 86_400_000
 #: Maximum number of nodes that a work item can list in `needs.peers`.
 MAX_PEERS = 64
 
 
-def repeat_evaluations(state: State) -> list[Command]:
+def queue_audits(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
     if state.cluster.feature_level < 2:
         return []
-    latest = islice(reversed(state.matches.values()), LATEST)
-    return [command for match in latest if (command := _repetition(state, match)) is not None]
+    latest = islice(reversed(state.matches.values()), MAX_RECENT_MATCHES)
+    return [command for match in latest if (command := _audit_item(state, match)) is not None]
 
 
-def _repetition(state: State, match: Match) -> AddWork | None:
+def _audit_item(state: State, match: Match) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None
@@ -62,7 +62,7 @@ def _repetition(state: State, match: Match) -> AddWork | None:
         config=spec.config,
         priority=spec.priority,
         template=spec.template,
-        params={"seed": str(seed_of(spec.work)), **spec.params, AUDITED: match.match},
+        params={"seed": str(seed_for_work(spec.work)), **spec.params, AUDITED: match.match},
         inputs=spec.inputs,
         needs=replace(needs, peers=tuple(other_nodes)),
         max_attempts=1,

@@ -11,20 +11,20 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
-from ringrift_cluster.controllers.work_items import numbered
+from ringrift_cluster.controllers.work_items import numbered_items
 from statemachine.commands.work import AddWork
-from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.evaluation.samples import Sample, build_sample
 from statemachine.evaluation.validations import CALIBRATION_PREFIX
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import games_of, score_of_counts
+from statemachine.tallies import score_of_counts, total_games
 from statemachine.types import Tally
 
 #: Minimum number of calibration games before a gating match can conclude. A longer match needs as many calibration
 #: games as it has played itself.
-LEAST_GAMES = 192
+MIN_GAMES = 192
 #: Maximum number of calibration work items that are pending or running concurrently.
 IN_FLIGHT = 2
 
@@ -41,7 +41,7 @@ class Calibration(Struct, frozen=True):
     @property
     def failures(self) -> list[str]:
         """The error messages of the calibration work items that produced no result."""
-        return [error for item in self.rows if (error := _failure(item))]
+        return [error for item in self.rows if (error := _failure_reason(item))]
 
 
 def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
@@ -56,11 +56,11 @@ def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None
     version = row.version if (row := state.settings.get(f"template/{template_name}")) else 0
     player, _, harness = test.spec.opponent.partition("@")
     stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-v{version}"
-    items, _ = numbered(state, stem)
+    items, _ = numbered_items(state, stem)
     scores = [score_of_counts(row.counts) for row in items if row.status is WorkStatus.COMPLETED]
     won, drawn, lost = (sum(column) for column in zip((0, 0, 0), *scores, strict=True))
-    equal = sample_of((Tally(1, config.players - 1, won, lost, drawn),), ())
-    missing = max(LEAST_GAMES, games_of(test.tally)) - equal.count
+    equal = build_sample((Tally(1, config.players - 1, won, lost, drawn),), ())
+    missing = max(MIN_GAMES, total_games(test.tally)) - equal.count
     return Calibration(equal, max(missing, 0), stem, tuple(items))
 
 
@@ -68,11 +68,11 @@ def next_games(state: State, test: Gauntlet, calibration: Calibration) -> list[A
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.rows if item.finished_at_ms == 0]
-    _, names = numbered(state, calibration.stem, IN_FLIGHT - len(unfinished))
+    _, names = numbered_items(state, calibration.stem, IN_FLIGHT - len(unfinished))
     return next_evaluations(state, Pairing(test.spec.config, player, player, calibration.missing), names, unfinished)
 
 
-def _failure(item: Work) -> str:
+def _failure_reason(item: Work) -> str:
     """Explain why an evaluation produced no result. Return "" if it has a result or has not finished."""
     if item.status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
         return f"{item.work} is {item.status}: {item.reason or 'no reason was given'}"

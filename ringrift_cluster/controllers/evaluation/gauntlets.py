@@ -9,13 +9,13 @@ from __future__ import annotations
 from ringrift_cluster.controllers.evaluation import calibration
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
+    active_evaluations,
     group_games,
     next_evaluations,
     participant,
     rating_priority,
-    under_way,
 )
-from ringrift_cluster.controllers.work_items import is_available, is_lost, numbered
+from ringrift_cluster.controllers.work_items import is_available, is_lost, numbered_items
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -25,7 +25,7 @@ from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.state import State
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
 #: Number of concurrent evaluation work items per gating match. More are queued if the match needs them to reach its
@@ -33,14 +33,14 @@ from statemachine.types import Evidence
 IN_FLIGHT = 2
 #: Number of permanently failed evaluation work items that a gating match tolerates before it is abandoned. No failures
 #: are tolerated if an earlier gating match of the same candidate failed.
-MAX_DEAD = 3
+MAX_FAILED_EVALUATIONS = 3
 #: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled` matches on this text.
-OVER = "its test is over"
+GAUNTLET_FINISHED_REASON = "its test is over"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 500
 
 
-def play_on(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = True) -> list[Command]:
+def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = True) -> list[Command]:
     """Queue the next evaluations of a running gating match, or conclude the match.
 
     If `urgent` is false, the evaluations run one at a time at the priority of rating games.
@@ -48,9 +48,9 @@ def play_on(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = 
     seat_calibration = calibration.read(state, config, test)
     sprt_result = sprt.evaluate(test, seat_calibration.equal if seat_calibration else None)
     if seat_calibration and seat_calibration.missing:
-        if len(seat_calibration.failures) > MAX_DEAD:
+        if len(seat_calibration.failures) > MAX_FAILED_EVALUATIONS:
             note = f"the opponent failed to play against itself: {seat_calibration.failures[-1][:MAX_REASON]}"
-            return [ended(test, GauntletStatus.ABANDONED, note)]
+            return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
         return [*calibration.next_games(state, test, seat_calibration)]
     if sprt_result.verdict:
         name = test.spec.gauntlet
@@ -75,7 +75,7 @@ def new_test(gate: Gate, name: str, config: str, candidate: str, opponent: str, 
     )
 
 
-def ended(test: Gauntlet, status: GauntletStatus, note: str) -> ConcludeGauntlet:
+def conclude_without_verdict(test: Gauntlet, status: GauntletStatus, note: str) -> ConcludeGauntlet:
     """Build a command that ends a gating match without a decision on its candidate model."""
     return ConcludeGauntlet(test.spec.gauntlet, str(status), Evidence(kind="gauntlet", note=note))
 
@@ -83,20 +83,20 @@ def ended(test: Gauntlet, status: GauntletStatus, note: str) -> ConcludeGauntlet
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
     spec, gate = test.spec, config.gate
     opponent = model_of(spec.opponent)
-    active_items = under_way(state, spec.gauntlet)
+    active_items = active_evaluations(state, spec.gauntlet)
     in_flight = max(IN_FLIGHT, -(-spec.floor_games // (gate.groups_per_job * group_games(config)))) if urgent else 1
-    items, names = numbered(state, spec.gauntlet, in_flight - len(active_items))
+    items, names = numbered_items(state, spec.gauntlet, in_flight - len(active_items))
     failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled(item)]
     note = ""
     if is_lost(state, spec.candidate):
         note = "the candidate's model file is no longer available on any node"
     elif opponent not in ("", queries.champion(state, spec.config)) and not is_available(state, opponent):
         note = "the opponent's model file is no longer available on any node"
-    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else MAX_DEAD):
+    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else MAX_FAILED_EVALUATIONS):
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
     if note:
-        return [ended(test, GauntletStatus.ABANDONED, note)]
-    games = spec.cap_games - games_of(test.tally)
+        return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
+    games = spec.cap_games - total_games(test.tally)
     priority = None if urgent else rating_priority(config)
     pairing = Pairing(spec.config, participant(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority)
     return [*next_evaluations(state, pairing, names, active_items)]
@@ -104,4 +104,4 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
 
 def _was_cancelled(item: Work) -> bool:
     """Return whether an evaluation was cancelled before its gating match finished."""
-    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(OVER)
+    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(GAUNTLET_FINISHED_REASON)

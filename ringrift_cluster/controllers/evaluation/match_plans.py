@@ -14,27 +14,27 @@ from collections.abc import Sequence
 
 from executors.engines import version_players
 from ringrift_cluster.controllers.evaluation.pairings import (
-    LESS_URGENT,
+    PRIORITY_REDUCTION,
     Pairing,
-    groups_asked,
-    left_over,
     next_evaluations,
+    obsolete_evaluations,
+    unfinished_group_count,
 )
-from ringrift_cluster.controllers.work_items import is_available, numbered
+from ringrift_cluster.controllers.work_items import is_available, numbered_items
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.meetings import Meeting, Results
 from statemachine.evaluation.plans import MEETING
-from statemachine.evaluation.progress import next_meetings, read, results_of
+from statemachine.evaluation.progress import next_meetings, plan_results, read
 from statemachine.models.registry import model_of
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Format
 
 #: Maximum number of pending or running evaluations per plan.
@@ -57,25 +57,25 @@ def play_plans(state: State) -> list[Command]:
     for match_plan in state.plans.values():
         config = state.config(match_plan.spec.config)
         if match_plan.status is PlanStatus.RUNNING and config is not None:
-            commands += _go_on(state, config, match_plan)
-    obsolete = left_over(state, state.plans)
+            commands += _advance_plan(state, config, match_plan)
+    obsolete = obsolete_evaluations(state, state.plans)
     return [*commands, *(CancelWork(item.work, f"the match plan has ended: {plan.status}") for item, plan in obsolete)]
 
 
-def _go_on(state: State, config: GameConfig, plan: Plan) -> list[Command]:
+def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     name = plan.spec.plan
-    results = results_of(state, name)
+    results = plan_results(state, name)
     unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
     if not results and len(unplayed) >= MAX_UNPLAYED:
         return [EndPlan(plan=name, status=PlanStatus.ABANDONED, reason=unplayed[-1])]
     meetings = next_meetings(plan, results)
     if not meetings:
-        return _end(plan, results)
+        return _end_plan(plan, results)
     limit = SEQUENTIAL_IN_FLIGHT if plan.spec.format is Format.SEQUENTIAL else IN_FLIGHT
     free_slots = limit - len(state.index.gauntlet_work.get(name, ()))
     commands: list[Command] = []
     for meeting in meetings:
-        match_commands = _play(state, config, plan, meeting, results, free_slots)
+        match_commands = _advance_match(state, config, plan, meeting, results, free_slots)
         commands += match_commands
         free_slots -= len(match_commands)
         if free_slots <= 0:
@@ -83,9 +83,9 @@ def _go_on(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     return commands
 
 
-def _end(plan: Plan, results: Results) -> list[Command]:
+def _end_plan(plan: Plan, results: Results) -> list[Command]:
     summary = read(plan, results)
-    games = sum(games_of(standing.tally) for standing in results.values())
+    games = sum(total_games(standing.tally) for standing in results.values())
     if not games:
         reason = plan.forfeits[-1].reason if plan.forfeits else "no games were played"
         return [EndPlan(plan=plan.spec.plan, status=PlanStatus.ABANDONED, reason=reason)]
@@ -94,7 +94,7 @@ def _end(plan: Plan, results: Results) -> list[Command]:
     return [EndPlan(plan=plan.spec.plan, status=PlanStatus.COMPLETED, reason=note, winner=summary.winner, games=games)]
 
 
-def _play(
+def _advance_match(
     state: State, config: GameConfig, plan: Plan, meeting: Meeting, results: Results, free_slots: int
 ) -> Sequence[Command]:
     """Queue the evaluations that a match still needs, or forfeit the match if it cannot be played."""
@@ -102,16 +102,16 @@ def _play(
     for player in (a, b):
         if (digest := model_of(player)) and not is_available(state, digest):
             return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
-    items, names = numbered(state, f"{name}/{meeting.name}", free_slots)
+    items, names = numbered_items(state, f"{name}/{meeting.name}", free_slots)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
-        forfeit = _forfeit(failed, a, b, results, goes_on=bool(meeting.games or groups_asked(items)))
+        forfeit = _forfeit(failed, a, b, results, goes_on=bool(meeting.games or unfinished_group_count(items)))
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
-    default_priority = max(config.gate.stage.priority - LESS_URGENT, 0)
+    default_priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
     priority = default_priority if plan.spec.priority is None else plan.spec.priority
-    by_versions = bool(version_players.version_of(a))
+    by_versions = bool(version_players.version_prefix(a))
     pairing = Pairing(
         plan.spec.config, a, b, meeting.missing, name, priority,
         groups=version_players.GROUPS if by_versions else 0, params={MEETING: meeting.name},

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.engines import version_players
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from ringrift_cluster.controllers.work_items import work_item
 from statemachine.commands.work import AddWork
 from statemachine.models.registry import model_of
@@ -21,13 +21,13 @@ from statemachine.schema.plans import Plan
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 from statemachine.types import Input
 
 T = TypeVar("T", Gauntlet, Plan)
 
 #: How far the priority of other evaluations is below that of gating matches.
-LESS_URGENT = 5
+PRIORITY_REDUCTION = 5
 
 
 class Pairing(Struct, frozen=True):
@@ -52,7 +52,7 @@ def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made:
     `made` lists the existing work items. The games of those that are unfinished are not queued again.
     """
     config = state.configs()[pairing.config]
-    remaining_groups = -(-pairing.games // group_games(config)) - groups_asked(made)
+    remaining_groups = -(-pairing.games // group_games(config)) - unfinished_group_count(made)
     groups_per_item = pairing.groups or config.gate.groups_per_job
     return [
         _evaluation(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
@@ -69,7 +69,7 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
     sides = {"a": pairing.a, "b": pairing.b}
     models = {side: model_of(player) for side, player in sides.items()}
     stage = gate.stage if pairing.priority is None else replace(gate.stage, priority=pairing.priority)
-    by_versions = bool(version_players.version_of(pairing.a))
+    by_versions = bool(version_players.version_prefix(pairing.a))
     if by_versions:
         stage = replace(stage, template=version_players.TEMPLATE, params={}, needs=None)
     return work_item(
@@ -79,13 +79,13 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
         stage,
         params={
             # Item names are reused after old items are purged, and the same seed would replay the same games.
-            "seed": str(seed_of(f"{name} {state.cluster.seq}")),
+            "seed": str(seed_for_work(f"{name} {state.cluster.seq}")),
             "groups": str(groups),
             # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
             **({} if "games" in gate.stage.params else {"games": str(groups * group_games(config))}),
             # Games of a player against itself must not affect the ratings.
             **({} if pairing.a == pairing.b else {"participant_a": pairing.a, "participant_b": pairing.b}),
-            **({"players": str(config.players)} if by_versions else _engines(pairing, gate.harness)),
+            **({"players": str(config.players)} if by_versions else _engine_params(pairing, gate.harness)),
             **{side: player for side, player in sides.items() if not models[side]},
             **pairing.params,
         },
@@ -94,7 +94,7 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
     )
 
 
-def _engines(pairing: Pairing, default_harness: str) -> dict[str, str]:
+def _engine_params(pairing: Pairing, default_harness: str) -> dict[str, str]:
     """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
     # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
     engines = [player.partition("@")[2].replace(HEURISTIC, "") or default_harness for player in (pairing.a, pairing.b)]
@@ -103,7 +103,7 @@ def _engines(pairing: Pairing, default_harness: str) -> dict[str, str]:
 
 def rating_priority(config: GameConfig) -> int:
     """Return the priority of rating games, which is low enough that they do not delay gating matches."""
-    return min(config.selfplay.stage.priority, max(config.gate.stage.priority - LESS_URGENT, 0))
+    return min(config.selfplay.stage.priority, max(config.gate.stage.priority - PRIORITY_REDUCTION, 0))
 
 
 def participant(digest: str, config: GameConfig) -> str:
@@ -116,7 +116,7 @@ def record(state: State, config: str, us: str, them: str) -> tuple[int, int]:
     standing = state.standings.get(pair_key(state.index.game_of(config), us, them))
     if standing is None:
         return 0, 0
-    won, drawn, lost = score_of(standing.tally)
+    won, drawn, lost = wins_draws_losses(standing.tally)
     return 2 * (won if us == standing.a else lost) + drawn, won + drawn + lost
 
 
@@ -131,29 +131,29 @@ def group_games(config: GameConfig) -> int:
     return 2 if config.players == 2 else 2 * config.players
 
 
-def groups_asked(rows: Iterable[Work]) -> int:
+def unfinished_group_count(rows: Iterable[Work]) -> int:
     """Return the total number of game groups in the given evaluations that are still unfinished."""
     group_counts = (item.spec.params.get("groups", "") for item in rows if item.status in OPEN_WORK)
     return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
-def left_over(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
+def obsolete_evaluations(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
     """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
     for name, items in state.index.gauntlet_work.items():
         if (test := tests.get(name)) is not None and test.finished_at_ms:
             yield from ((state.work[item], test) for item in items)
 
 
-def under_way(state: State, test: str) -> list[Work]:
+def active_evaluations(state: State, test: str) -> list[Work]:
     """Return the unfinished evaluations of a gating match, excluding those on unreachable nodes."""
     return [
         evaluation
         for item in state.index.gauntlet_work.get(test, ())
-        if not is_silent(state, evaluation := state.work[item])
+        if not is_on_unreachable_node(state, evaluation := state.work[item])
     ]
 
 
-def is_silent(state: State, item: Work) -> bool:
+def is_on_unreachable_node(state: State, item: Work) -> bool:
     """Return whether a work item's job is on a node that has stopped sending heartbeats."""
     job = state.jobs.get(item.job)
     peer = state.peers.get(job.peer) if job is not None else None

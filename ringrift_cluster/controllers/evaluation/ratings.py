@@ -20,17 +20,17 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     record,
     waiting_evaluations,
 )
-from ringrift_cluster.controllers.work_items import STRANDED, is_lost, models_read, next_name, stranded
+from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_lost, models_read, next_name
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.elo import IMPARTIAL_GAMES, impartial, most_telling, promoting_games
+from statemachine.evaluation.elo import IMPARTIAL_GAMES, most_informative_pair, promoting_games, without_promoting_games
 from statemachine.models.registry import model_of
 from statemachine.schema.branches import Branch
 from statemachine.schema.matches import pair_key
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 
 #: Number of most recent champions that play rating games against each other.
 MAX_CHAMPIONS = 24
@@ -46,8 +46,10 @@ def rate_champions(state: State) -> list[Command]:
         if not config.enabled or not champion:
             continue
         pending = waiting_evaluations(state, key) if models_read(state, key, is_lost) else ()
-        stranded_items = (item for item in pending if item.work.startswith(f"rating-{key}-") and stranded(state, item))
-        commands += [CancelWork(work=item.work, reason=STRANDED) for item in stranded_items]
+        stranded_items = (
+            item for item in pending if item.work.startswith(f"rating-{key}-") and has_lost_input(state, item)
+        )
+        commands += [CancelWork(work=item.work, reason=LOST_INPUT_REASON) for item in stranded_items]
         baseline_items = [] if is_lost(state, champion) else list(_against_baselines(state, key, config, champion))
         # The parent config schedules the games between its own champions and those of its experiment branches.
         commands += baseline_items or ([] if key in state.branches else _among_champions(state, key, config))
@@ -93,12 +95,12 @@ def _next_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | 
     3. The pair whose games are most informative for all ratings, until the `rating_games` budget is spent.
     """
     config_keys = (key, *state.index.branches.get(key, ()))
-    available = {digest for config_key in config_keys for digest in queries.models_there(state, config_key)}
+    available = {digest for config_key in config_keys for digest in queries.available_models(state, config_key)}
     champions = [digest for digest in queries.champions(state, *config_keys)[:MAX_CHAMPIONS] if digest in available][
         ::-1
     ]
     for branch in state.index.branches.get(key, {}).values():
-        latest = _to_compare(state, branch)
+        latest = _champions_to_compare(state, branch)
         if len(latest) == 2 and available.issuperset(latest):
             branch_player, parent_player = (participant(digest, config) for digest in latest)
             if record(state, key, branch_player, parent_player)[1] < IMPARTIAL_GAMES:
@@ -107,19 +109,19 @@ def _next_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | 
     promoting = promoting_games(state, [state.models[digest] for digest in champions])
     recorded = (state.standings.get(pair_key(key, a, b)) for a, b in combinations(players, 2))
     standings = [standing for standing in recorded if standing is not None]
-    unbiased = [impartial(standing, promoting) for standing in standings]
+    unbiased = [without_promoting_games(standing, promoting) for standing in standings]
     for standing, unbiased_standing in zip(standings, unbiased, strict=True):
         if unbiased_standing is standing and (games := promoting.get(pair_key(key, standing.a, standing.b))):
             return games.a, games.b
-    if len(champions) < 2 or sum(games_of(standing.tally) for standing in unbiased) >= config.gate.rating_games * len(
-        champions
-    ):
+    if len(champions) < 2 or sum(
+        total_games(standing.tally) for standing in unbiased
+    ) >= config.gate.rating_games * len(champions):
         return None
-    a, b = most_telling(unbiased, players, config.gate.groups_per_job * group_games(config))
+    a, b = most_informative_pair(unbiased, players, config.gate.groups_per_job * group_games(config))
     return (a, b) if model_of(a) else (b, a)
 
 
-def _to_compare(state: State, branch: Branch) -> list[str]:
+def _champions_to_compare(state: State, branch: Branch) -> list[str]:
     """Return a branch's latest champion and its parent's champion at that time, omitting any that does not exist."""
     until_ms = branch.finished_at_ms or state.now_ms
     histories = (queries.champions(state, key) for key in (branch.branch, branch.spec.parent))

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from statemachine.commands import Command
 from statemachine.commands.models import RecordRating
-from statemachine.evaluation.elo import RECORDED_RATING_LEVEL, anchored_rating, recorded_rating, table_of
+from statemachine.evaluation.elo import RECORDED_RATING_LEVEL, anchored_rating, config_results, recorded_rating
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
@@ -29,7 +29,7 @@ def fit_inputs(state: State) -> list[FitInput]:
     if state.cluster.feature_level < RECORDED_RATING_LEVEL:
         return []
     return [
-        FitInput(champion, table_of(state, key), recorded_rating(state, key))
+        FitInput(champion, config_results(state, key), recorded_rating(state, key))
         for key, config in state.configs().items()
         if config.target_elo and (champion := state.index.champions.get(key))
     ]

@@ -33,7 +33,8 @@ def differences(state: State, branch: Branch) -> list[OwnSetting]:
     config = settings_codec.decode(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
     overrides = [
-        OwnSetting(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(branch)
+        OwnSetting(path, _format_value(new), current_value(state, spec.parent, config, path))
+        for path, new in _changes(branch)
     ]
     for name, project in state.projects().items():
         if (branch_version := project.find(spec.version)) is not None:
@@ -50,13 +51,13 @@ def _changes(branch: Branch) -> list[tuple[str, Any]]:
     return [(path, msgspec.json.decode(text)) for path, text in branch.spec.changes.items()]
 
 
-def value_of(state: State, key: str, config: GameConfig, path: str) -> str:
+def current_value(state: State, key: str, config: GameConfig, path: str) -> str:
     """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
     section = find_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
     *parent_path, name = path.split(".")
     if parent_path[-1:] != [PARAMS]:
-        return _shown(section.get(name, ""))
-    if (scheduled_value := _scheduled(state, key, config, parent_path[0]).get(name)) is not None:
+        return _format_value(section.get(name, ""))
+    if (scheduled_value := _scheduled_params(state, key, config, parent_path[0]).get(name)) is not None:
         return f"{scheduled_value} (current scheduled value)"
     return section.get(name) or _defaults(state, config, parent_path[:-1]).get(name, "")
 
@@ -69,7 +70,7 @@ def _defaults(state: State, config: GameConfig, steps: list[str]) -> dict[str, s
     return template.defaults if template is not None else {}
 
 
-def _scheduled(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
+def _scheduled_params(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
@@ -77,5 +78,5 @@ def _scheduled(state: State, key: str, config: GameConfig, stage: str) -> dict[s
     return params_at(config.selfplay.params_by_games, totals.games_behind) if stage == "selfplay" else {}
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()

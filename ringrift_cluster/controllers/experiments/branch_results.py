@@ -1,7 +1,7 @@
 """Reports the resources that experiment branches have used, and whether they train better than their parent config.
 
-`family_of` quickly copies the state of a config and its branches. `readings` then fits ratings to that copy, which
-takes longer but does not access the cluster state.
+`snapshot_family` quickly copies the state of a config and its branches. `readings` then fits ratings to that copy,
+which takes longer but does not access the cluster state.
 
 Runs are compared at equal machine time or cost. A branch's counter starts at its parent's total at the time of the
 fork, so the two counters are directly comparable. With one run per side, the champions are compared. With several runs,
@@ -19,19 +19,19 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import participant
 from ringrift_cluster.controllers.experiments.branch_differences import differences
-from ringrift_cluster.controllers.experiments.branches import trouble
+from ringrift_cluster.controllers.experiments.branches import stall_reason
 from ringrift_cluster.controllers.experiments.comparison import (
-    ERROR,
+    SIGNIFICANCE_LEVEL,
     Comparison,
     compare_champions,
     compare_settings,
-    number_of_run,
+    run_score,
     value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
-from statemachine.evaluation.abtests import half_interval
-from statemachine.evaluation.elo import SCALE, rankings, table_of
+from statemachine.evaluation.abtests import critical_z_value
+from statemachine.evaluation.elo import SCALE, config_results, rankings
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
@@ -43,11 +43,11 @@ from statemachine.tallies import ConfigResults
 
 HOUR_MS = 3_600_000
 #: A run with one of these statuses has trained for less time than the other runs in its group.
-EARLY_ENDS = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
+EARLY_END_STATUSES = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 MACHINE_TIME, COST = "machine time", "cost"
 Measure = Callable[[Spent], float]
 MEASURES: dict[str, Measure] = {MACHINE_TIME: lambda spent: spent.machine_ms, COST: lambda spent: spent.cent_ms}
-TEXTS: dict[str, Callable[[float], str]] = {
+FORMATTERS: dict[str, Callable[[float], str]] = {
     MACHINE_TIME: lambda used: f"{used / HOUR_MS:.3g} GPU hours",
     COST: lambda used: f"{used / HOUR_MS:.3g} cents",
 }
@@ -101,7 +101,7 @@ class Reading(Struct, frozen=True):
     players: tuple[str, ...] = ()
 
 
-def groups_of(branches: Iterable[Branch]) -> dict[str, RunGroup]:
+def group_branches(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     """Group experiment branches by parent config and group name, in start order."""
     runs_by_group: dict[str, list[Branch]] = {}
     for row in sorted(branches, key=lambda row: row.seq):
@@ -109,12 +109,12 @@ def groups_of(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in runs_by_group.items()}
 
 
-def family_of(state: State, parent: str) -> Family:
+def snapshot_family(state: State, parent: str) -> Family:
     """Take a snapshot of a game config and its experiment branches."""
     config = state.config(parent)
     assert config is not None  # Every branch has a parent, and configs are never removed.
     branches = state.index.branches.get(parent, {})
-    spent = spending.until_now(state, {parent, *branches})
+    spent = spending.current_spending(state, {parent, *branches})
     champions, totals = state.index.champions, state.totals
     alive = (
         [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE] if spent[parent].cent_ms else []
@@ -128,44 +128,44 @@ def family_of(state: State, parent: str) -> Family:
             for key, usage in spent.items()
         },
         {key: differences(state, row) for key, row in branches.items()},
-        table_of(state, parent),
-        bool(alive) and all(costs.price_of(state, peer) is not None for peer in alive),
+        config_results(state, parent),
+        bool(alive) and all(costs.hourly_price(state, peer) is not None for peer in alive),
         {row.spec.group: row for row in state.populations.values() if row.spec.parent == parent},
-        {key: reason for key, row in branches.items() if (reason := trouble(state, row))},
+        {key: reason for key, row in branches.items() if (reason := stall_reason(state, row))},
     )
 
 
-class Pool:
+class RatingPool:
     """The joint Elo ratings of a config and its branches. Ratings are fitted on first use and then cached."""
 
     def __init__(self, table: ConfigResults) -> None:
-        #: The config's match results, as returned by `table_of`.
+        #: The config's match results, as returned by `config_results`.
         self.table = table
-        self._everybody = replace(table, config="")
+        self._all_results = replace(table, config="")
         self._differences: dict[tuple[str, str], tuple[float, float] | None] = {}
 
     @cached_property
     def elo(self) -> dict[str, float]:
         """The Elo rating of every player that is connected to a baseline through games."""
-        return {rating.participant: rating.elo for rating in rankings(self._everybody) if rating.anchored}
+        return {rating.participant: rating.elo for rating in rankings(self._all_results) if rating.anchored}
 
     def difference(self, us: str, them: str) -> tuple[float, float] | None:
         """Return the Elo advantage of `us` over `them` and its standard error, or None if no games connect the two."""
         if (us, them) not in self._differences:
-            ratings = rankings(self._everybody, {them: 0.0})
+            ratings = rankings(self._all_results, {them: 0.0})
             rating = next((rating for rating in ratings if rating.participant == us and rating.anchored), None)
             self._differences[us, them] = (rating.elo, rating.stderr) if rating is not None else None
         return self._differences[us, them]
 
 
-def readings(family: Family, group: RunGroup, pool: Pool) -> list[Reading]:
+def readings(family: Family, group: RunGroup, pool: RatingPool) -> list[Reading]:
     """Compare an experiment with its control runs or parent config.
 
     The result is empty until both sides have champions and rating games connect those champions.
     """
     results: list[Reading] = []
     for basis in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
-        reading = _read(family, group, pool, basis)
+        reading = _compare_group(family, group, pool, basis)
         if reading is not None and (not results or reading.comparison != results[0].comparison):
             results.append(reading)
     return results
@@ -193,7 +193,7 @@ def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
         return f"Run `{command}` to apply this experiment to {group.parent}."
     if found[0].players and comparison.settles:
         # The number of additional games between the two champions that reduces the variance to a quarter.
-        stderr = (comparison.high - comparison.low) / 2 / half_interval(ERROR)
+        stderr = (comparison.high - comparison.low) / 2 / critical_z_value(SIGNIFICANCE_LEVEL)
         games = math.ceil(3 * (2 * SCALE / stderr) ** 2 / 100) * 100
         players = " ".join(digest[:12] for digest in found[0].players)
         command = f"ringrift-node abtest start {group.parent} {players} --fixed --games {games}"
@@ -216,38 +216,38 @@ class _Run(Struct, frozen=True):
     end: float
 
 
-def _read(family: Family, group: RunGroup, pool: Pool, basis: str) -> Reading | None:
+def _compare_group(family: Family, group: RunGroup, pool: RatingPool, basis: str) -> Reading | None:
     measure = MEASURES[basis]
     experiments, controls = _sides(group)
     if not experiments:
         return None
-    sides = [[_run(family, branch, measure) for branch in branches] for branches in (experiments, controls)]
+    sides = [[_branch_run(family, branch, measure) for branch in branches] for branches in (experiments, controls)]
     if not controls:
-        sides[1] = [_parent(family, experiments[0], measure)]
+        sides[1] = [_parent_run(family, experiments[0], measure)]
     used = min(run.end - run.start for side in sides for run in side)
-    spent = TEXTS[basis](used)
+    spent = FORMATTERS[basis](used)
     if len(sides[0]) == len(sides[1]) == 1:
         players = tuple(value_at(run.line, run.start + used) or "" for (run,) in sides)
-        comparison = _champions(family, pool, experiments[0], *players) if all(players) else None
+        comparison = _compare_single_runs(family, pool, experiments[0], *players) if all(players) else None
         return Reading(basis, spent, comparison, players) if comparison is not None else None
-    scores = [_numbers(family, pool, side, used) for side in sides]
+    scores = [_run_scores(family, pool, side, used) for side in sides]
     if any(len(side_scores) < len(side) for side_scores, side in zip(scores, sides, strict=True)):
         return None
-    earlier = _earlier(family, group, pool, measure)
+    earlier = _earlier_scores(family, group, pool, measure)
     return Reading(basis, spent, compare_settings(group.name, *scores, spent=spent, earlier=earlier))
 
 
 def _sides(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
     """Split a group into experiment runs and control runs. Omit runs that ended early, unless a side has no others."""
     experiments, controls = ([run for run in group.runs if run.spec.control is control] for control in (False, True))
-    return _whole(experiments), _whole(controls)
+    return _full_length_runs(experiments), _full_length_runs(controls)
 
 
-def _whole(runs: list[Branch]) -> list[Branch]:
-    return [run for run in runs if run.status not in EARLY_ENDS] or runs
+def _full_length_runs(runs: list[Branch]) -> list[Branch]:
+    return [run for run in runs if run.status not in EARLY_END_STATUSES] or runs
 
 
-def _run(family: Family, branch: Branch, measure: Measure) -> _Run:
+def _branch_run(family: Family, branch: Branch, measure: Measure) -> _Run:
     standing, start, takeover = family.standings[branch.branch], measure(branch.start), branch.taken_over
     end = max(measure(standing.spent), start)
     timeline = _promotions(family, branch.branch, measure)
@@ -260,7 +260,7 @@ def _run(family: Family, branch: Branch, measure: Measure) -> _Run:
     return _Run(branch.branch, timeline, start, end)
 
 
-def _parent(family: Family, branch: Branch, measure: Measure) -> _Run:
+def _parent_run(family: Family, branch: Branch, measure: Measure) -> _Run:
     """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
     standing, start = family.standings[family.parent], measure(branch.start)
     timeline, end = _promotions(family, family.parent, measure), measure(standing.spent)
@@ -282,45 +282,45 @@ def _promotions(family: Family, key: str, measure: Measure) -> list[tuple[float,
     return [(measure(model.spent or Spent()), model.digest) for model in models]
 
 
-def _champions(family: Family, pool: Pool, branch: Branch, us: str, them: str) -> Comparison | None:
+def _compare_single_runs(family: Family, pool: RatingPool, branch: Branch, us: str, them: str) -> Comparison | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
-    name, other = _name(family, us), _name(family, them)
+    name, other = _display_name(family, us), _display_name(family, them)
     if us == them:
         return compare_champions(name, name, 0.0, 0.0)
-    if _as_made(family, us).config != branch.branch:
+    if _original_model(family, us).config != branch.branch:
         name = f"{name} (the initial champion of {branch.spec.group})"
     elo_difference = pool.difference(participant(us, family.config), participant(them, family.config))
     return compare_champions(name, other, *elo_difference) if elo_difference is not None else None
 
 
-def _numbers(family: Family, pool: Pool, runs: Iterable[_Run], used: float) -> list[float]:
+def _run_scores(family: Family, pool: RatingPool, runs: Iterable[_Run], used: float) -> list[float]:
     """Return the score of each run with rated champions: their mean Elo over the last quarter of the run."""
     scores = []
     for run in runs:
         rated = [(at, pool.elo.get(participant(digest, family.config))) for at, digest in run.line]
         timeline = [(at, elo) for at, elo in rated if elo is not None]
-        scores.append(number_of_run(timeline, run.start, run.start + used))
+        scores.append(run_score(timeline, run.start, run.start + used))
     return [score for score in scores if score is not None]
 
 
-def _earlier(family: Family, group: RunGroup, pool: Pool, measure: Measure) -> list[list[float]]:
+def _earlier_scores(family: Family, group: RunGroup, pool: RatingPool, measure: Measure) -> list[list[float]]:
     """Return the scores of other completed groups of identical runs, which are used to estimate run-to-run variance."""
     scores = []
-    for other_group in groups_of(family.branches).values():
+    for other_group in group_branches(family.branches).values():
         for branches in _sides(other_group) if other_group.name not in {group.name, *family.populations} else ():
             if len(branches) > 1 and all(branch.status is BranchStatus.COMPLETED for branch in branches):
-                runs = [_run(family, branch, measure) for branch in branches]
-                scores.append(_numbers(family, pool, runs, min(run.end - run.start for run in runs)))
+                runs = [_branch_run(family, branch, measure) for branch in branches]
+                scores.append(_run_scores(family, pool, runs, min(run.end - run.start for run in runs)))
     return scores
 
 
-def _name(family: Family, digest: str) -> str:
+def _display_name(family: Family, digest: str) -> str:
     """Return the display name of a champion, such as `g12 of slow`."""
-    model = _as_made(family, digest)
+    model = _original_model(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"
 
 
-def _as_made(family: Family, digest: str) -> Model:
+def _original_model(family: Family, digest: str) -> Model:
     """Return a champion's model record as the branch that trained it stored it, even after a takeover by the parent."""
     adopted_models = [branch.taken_over.model for branch in family.branches if branch.taken_over is not None]
     return next(

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 
 from statemachine.accounting import spending
-from statemachine.alarms.failing import IN_A_ROW
+from statemachine.alarms.failing import MIN_CONSECUTIVE_FAILURES
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.schema.branches import Branch, BranchStatus
@@ -23,32 +23,32 @@ def end_branches(state: State) -> list[Command]:
     """End each branch that has exhausted its budget, or whose jobs keep failing while those of its parent succeed."""
     commands: list[Command] = []
     running = [branch for branch in state.branches.values() if branch.status is BranchStatus.RUNNING]
-    spent = spending.until_now(state, [branch.branch for branch in running]) if running else {}
+    spent = spending.current_spending(state, [branch.branch for branch in running]) if running else {}
     for branch in running:
         budget = branch.spec.machine_ms
-        if reason := _broken(state, branch):
+        if reason := _fatal_failure(state, branch):
             commands.append(EndBranch(branch.branch, str(BranchStatus.FAILED), reason))
         elif budget and spent[branch.branch].machine_ms - branch.start.machine_ms >= budget:
             reason = f"the branch has used its machine-time budget of {budget / HOUR_MS:g} h"
-            stall = trouble(state, branch)
+            stall = stall_reason(state, branch)
             text = f"{reason}; {stall}"[:256] if stall else reason
             commands.append(EndBranch(branch.branch, str(BranchStatus.COMPLETED), text))
     return commands
 
 
-def trouble(state: State, branch: Branch) -> str:
+def stall_reason(state: State, branch: Branch) -> str:
     """Explain why a running branch is not training. Return "" if the branch is training or has ended."""
     if branch.status is not BranchStatus.RUNNING:
         return ""
-    if conflict := misfit(state, branch):
+    if conflict := settings_conflict(state, branch):
         return conflict
     config = state.config(branch.branch)
     if config is not None and not config.enabled:
         return f"config/{branch.spec.parent} is not enabled"
-    return next((_failed(state, stage, names) for stage, names in _failing(state, branch)), "")
+    return next((_describe_failures(state, stage, names) for stage, names in _failing_stages(state, branch)), "")
 
 
-def misfit(state: State, branch: Branch) -> str:
+def settings_conflict(state: State, branch: Branch) -> str:
     """Explain why a branch's overrides conflict with its parent's current settings. Return "" if they do not."""
     parent = branch.spec.parent
     try:
@@ -58,32 +58,34 @@ def misfit(state: State, branch: Branch) -> str:
     return ""
 
 
-def _broken(state: State, branch: Branch) -> str:
+def _fatal_failure(state: State, branch: Branch) -> str:
     """Describe the repeated failures that prevent a branch from training.
 
     Return "" if there are none, or if the same stage also fails for the parent config.
     """
-    for stage, names in _failing(state, branch):
-        if len(names) == IN_A_ROW and not _failures(state, branch.spec.parent, stage, branch.started_at_ms):
-            return _failed(state, stage, names)
+    for stage, names in _failing_stages(state, branch):
+        if len(names) == MIN_CONSECUTIVE_FAILURES and not _recent_failures(
+            state, branch.spec.parent, stage, branch.started_at_ms
+        ):
+            return _describe_failures(state, stage, names)
     return ""
 
 
-def _failing(state: State, branch: Branch) -> Iterator[tuple[str, list[str]]]:
+def _failing_stages(state: State, branch: Branch) -> Iterator[tuple[str, list[str]]]:
     """Yield each stage of a branch whose latest work items failed, with the names of those items."""
     config = state.config(branch.branch)
     for stage in config.stages if config is not None else ():
-        if stage != "evaluation" and (names := _failures(state, branch.branch, stage, branch.started_at_ms)):
+        if stage != "evaluation" and (names := _recent_failures(state, branch.branch, stage, branch.started_at_ms)):
             yield stage, names
 
 
-def _failed(state: State, stage: str, names: list[str]) -> str:
+def _describe_failures(state: State, stage: str, names: list[str]) -> str:
     last_failure = state.work[names[0]]
     description = f"{len(names)} {stage} items" if len(names) > 1 else f"{stage} item"
     return f"the last {description} failed; {last_failure.work}: {last_failure.reason}"[:256]
 
 
-def _failures(state: State, key: str, stage: str, since_ms: int) -> list[str]:
+def _recent_failures(state: State, key: str, stage: str, since_ms: int) -> list[str]:
     """Return the work items of a stage that have failed permanently since its last output, newest first."""
     if stage == "selfplay":
         files = state.index.artifacts.get(("games", key), ())
@@ -93,4 +95,4 @@ def _failures(state: State, key: str, stage: str, since_ms: int) -> list[str]:
         output_times_ms = [state.models[digest].created_at_ms for _, digest in islice(reversed(models), 1)]
     since = max([since_ms, *output_times_ms])
     newest = takewhile(lambda failure: failure[0] > since, reversed(state.index.failed.get((stage, key), ())))
-    return [name for _, name in islice(newest, IN_A_ROW)]
+    return [name for _, name in islice(newest, MIN_CONSECUTIVE_FAILURES)]

@@ -20,24 +20,24 @@ from typing import Literal, TypeVar
 
 from msgspec import Struct
 
-from statemachine.evaluation.abtests import MOST_ELO, half_interval
+from statemachine.evaluation.abtests import MAX_ELO_DIFFERENCE, critical_z_value
 
 #: The significance level: the maximum probability of reporting a difference between equal sides.
-ERROR = 0.05
+SIGNIFICANCE_LEVEL = 0.05
 #: The statistical power: the probability of detecting a difference that is reported as detectable.
 POWER = 0.8
 #: The final fraction of a run over which the Elo of its champions is averaged to give the run's score.
-LAST_PART = 0.25
+SCORED_FRACTION = 0.25
 #: Runs with a smaller Elo standard deviation share one champion, so they give no estimate of run-to-run variance.
 MIN_SPREAD = 1.0
 #: The weights of Simpson's rule for 16 steps.
 SIMPSON = (1, *(4, 2) * 7, 4, 1)
 
-ONE_OF_EACH = "One run per side is not enough to compare the settings."
+SINGLE_RUN_CAVEAT = "One run per side is not enough to compare the settings."
 
-#: `Line` is a timeline: pairs of machine time or cost and the value from that point on, in ascending order.
+#: `Timeline` is a timeline: pairs of machine time or cost and the value from that point on, in ascending order.
 T = TypeVar("T")
-Line = Sequence[tuple[float, T]]
+Timeline = Sequence[tuple[float, T]]
 #: The scores of runs with identical settings.
 Runs = Sequence[float]
 
@@ -67,7 +67,7 @@ class Spread(Struct, frozen=True):
     freedom: int = 0
 
 
-def value_at(line: Line[T], spent: float) -> T | None:
+def value_at(line: Timeline[T], spent: float) -> T | None:
     """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
     current = None
     for since, value in line:
@@ -77,12 +77,12 @@ def value_at(line: Line[T], spent: float) -> T | None:
     return current
 
 
-def number_of_run(line: Line[float], start: float, end: float) -> float | None:
+def run_score(line: Timeline[float], start: float, end: float) -> float | None:
     """Return the mean Elo of a run's champions over the last quarter of the run, or None if it had no champion then.
 
     `line` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to `end`.
     """
-    since = end - LAST_PART * (end - start)
+    since = end - SCORED_FRACTION * (end - start)
     first = value_at(line, since)
     steps = [(since, first)] if first is not None else []
     steps += [(at, elo) for at, elo in line if since < at < end]
@@ -99,20 +99,20 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
     `rankings` in `evaluation/elo.py` anchors the other champion at 0. Do not derive `stderr` from the errors of two
     separate ratings, which largely reflect their shared distance from the baseline.
     """
-    half_width = half_interval(ERROR) * stderr
+    half_width = critical_z_value(SIGNIFICANCE_LEVEL) * stderr
     low, high = math.floor(elo - half_width), math.ceil(elo + half_width)
     difference = round(elo)
     advice = ""
     if low > 0:
-        summary = f"{champion} is stronger than {other}: {difference:+d} Elo ({low} to {high}). {ONE_OF_EACH}"
+        summary = f"{champion} is stronger than {other}: {difference:+d} Elo ({low} to {high}). {SINGLE_RUN_CAVEAT}"
     elif high < 0:
-        summary = f"{other} is stronger than {champion}: {-difference:+d} Elo ({-high} to {-low}). {ONE_OF_EACH}"
+        summary = f"{other} is stronger than {champion}: {-difference:+d} Elo ({-high} to {-low}). {SINGLE_RUN_CAVEAT}"
     elif champion == other:
         summary = f"Both runs have the same champion, {champion}."
     else:
         summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
-        detectable_elo = (half_interval(ERROR) + half_interval(2 - 2 * POWER)) * stderr / 2
-        advice = f"Playing 4 times as many games would detect a difference of {_tens(detectable_elo)} Elo."
+        detectable_elo = (critical_z_value(SIGNIFICANCE_LEVEL) + critical_z_value(2 - 2 * POWER)) * stderr / 2
+        advice = f"Playing 4 times as many games would detect a difference of {_round_up_to_ten(detectable_elo)} Elo."
     return Comparison(difference, low, high, (1, 1), "champions", _verdict(low, high), summary, advice)
 
 
@@ -121,7 +121,7 @@ def compare_settings(
 ) -> Comparison:
     """Test whether a branch's settings train better than its parent's, using several runs per side.
 
-    Each run is represented by one score (see `number_of_run`). `spent` describes the usage of each run, such as "40 GPU
+    Each run is represented by one score (see `run_score`). `spent` describes the usage of each run, such as "40 GPU
     hours".
 
     Without `earlier`, the result is Welch's interval. `earlier` holds one group of scores for each earlier experiment.
@@ -137,10 +137,10 @@ def compare_settings(
     mean_difference = fmean(runs) - fmean(others)
     difference = round(mean_difference)
     groups = list(earlier)
-    earlier_spread, pooled_spread = spread_of(groups), spread_of([runs, others, *groups])
-    run_counts_text = _runs(*counts)
+    earlier_spread, pooled_spread = pooled_spread_of(groups), pooled_spread_of([runs, others, *groups])
+    run_counts_text = _format_run_counts(*counts)
     if min(counts) < 2 or not pooled_spread.elo:
-        low, high = -int(MOST_ELO), int(MOST_ELO)
+        low, high = -int(MAX_ELO_DIFFERENCE), int(MAX_ELO_DIFFERENCE)
         reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
         summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
@@ -148,7 +148,7 @@ def compare_settings(
         if earlier_spread.freedom:
             error = max(error, pooled_spread.elo * math.sqrt(1 / counts[0] + 1 / counts[1]))
             freedom = pooled_spread.freedom
-        half_width = t_quantile(ERROR, freedom) * error
+        half_width = t_quantile(SIGNIFICANCE_LEVEL, freedom) * error
         low, high = math.floor(mean_difference - half_width), math.ceil(mean_difference + half_width)
         if low <= 0 <= high:
             summary = f"Inconclusive: {difference:+d} Elo ({low} to {high}; {run_counts_text})."
@@ -159,23 +159,23 @@ def compare_settings(
     verdict = _verdict(low, high)
     advice = ""
     if verdict == "undecided" and pooled_spread.elo:
-        suggested_runs = _more_runs(min(counts))
+        suggested_runs = _next_run_count(min(counts))
         spread = Spread(pooled_spread.elo, earlier_spread.freedom)
-        detectable_elo = _tens(found_by(suggested_runs, spread))
+        detectable_elo = _round_up_to_ten(detectable_difference(suggested_runs, spread))
         advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
         summary += f" {advice}"
     return Comparison(difference, low, high, counts, "settings", verdict, summary, advice)
 
 
-def spread_of(groups: Iterable[Runs]) -> Spread:
+def pooled_spread_of(groups: Iterable[Runs]) -> Spread:
     """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
     repeated_groups = [group for group in groups if len(group) > 1]
     freedom = sum(len(group) - 1 for group in repeated_groups)
-    spread = math.sqrt(sum(map(_squares, repeated_groups)) / freedom) if freedom else 0.0
+    spread = math.sqrt(sum(map(_sum_of_squares, repeated_groups)) / freedom) if freedom else 0.0
     return Spread(spread, freedom) if spread >= MIN_SPREAD else Spread()
 
 
-def found_by(runs: int, spread: Spread) -> float:
+def detectable_difference(runs: int, spread: Spread) -> float:
     """Return the Elo difference that `runs` runs per side (at least 2) detect with 80 % power.
 
     `spread.freedom` is the degrees of freedom that earlier experiments contribute. If it is 0, Welch's interval is
@@ -187,7 +187,7 @@ def found_by(runs: int, spread: Spread) -> float:
         freedom, factor = 2.0 * (runs - 1) + spread.freedom, 1 + 0.24 / runs
     else:
         freedom, factor = max(2 * runs - 3.2, 1.17), 1.0
-    quantiles = t_quantile(ERROR, freedom) + t_quantile(2 - 2 * POWER, freedom)
+    quantiles = t_quantile(SIGNIFICANCE_LEVEL, freedom) + t_quantile(2 - 2 * POWER, freedom)
     return factor * quantiles * spread.elo * math.sqrt(2 / runs)
 
 
@@ -213,12 +213,12 @@ def t_quantile(error: float, freedom: float) -> float:
 def _welch(a: Runs, b: Runs) -> tuple[float, float]:
     """Return the standard error of the difference between two means, and its Welch degrees of freedom."""
     n, m = len(a) - 1, len(b) - 1
-    x, y = _squares(a) / n / len(a), _squares(b) / m / len(b)
+    x, y = _sum_of_squares(a) / n / len(a), _sum_of_squares(b) / m / len(b)
     # Both variances are zero if only the earlier runs differ from each other.
     return math.sqrt(x + y), (x + y) ** 2 / (x * x / n + y * y / m) if x + y else 1.0
 
 
-def _squares(runs: Runs) -> float:
+def _sum_of_squares(runs: Runs) -> float:
     mean = fmean(runs)
     return sum((number - mean) ** 2 for number in runs)
 
@@ -227,7 +227,7 @@ def _verdict(low: int, high: int) -> Literal["better", "worse", "undecided"]:
     return "better" if low > 0 else "worse" if high < 0 else "undecided"
 
 
-def _runs(first_count: int, second_count: int) -> str:
+def _format_run_counts(first_count: int, second_count: int) -> str:
     return (
         f"{first_count} run{'s' * (first_count > 1)} per side"
         if first_count == second_count
@@ -235,10 +235,10 @@ def _runs(first_count: int, second_count: int) -> str:
     )
 
 
-def _more_runs(runs: int) -> int:
+def _next_run_count(runs: int) -> int:
     """Return the next larger number of runs per side to recommend."""
     return next((more for more in (3, 5) if more > runs), 2 * runs)
 
 
-def _tens(elo: float) -> int:
+def _round_up_to_ten(elo: float) -> int:
     return 10 * math.ceil(elo / 10)

@@ -25,7 +25,7 @@ def try_weights(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
     if state.cluster.feature_level < heuristics.LEVEL:
         return []
-    return [command for key, config in state.configs().items() for command in _test(state, key, config)]
+    return [command for key, config in state.configs().items() for command in _start_weights_match(state, key, config)]
 
 
 def evaluation_of(state: State, key: str, games: int) -> AddWork:
@@ -37,9 +37,9 @@ def evaluation_of(state: State, key: str, games: int) -> AddWork:
     return replace(item, work_type="search", params=params | {"a": WEIGHTS})
 
 
-def _test(state: State, key: str, config: GameConfig) -> list[Command]:
+def _start_weights_match(state: State, key: str, config: GameConfig) -> list[Command]:
     files = [digest for _, digest in reversed(state.index.artifacts.get((HEURISTIC, key), ()))]
-    tests = [state.plans.get(heuristics.plan_of(digest)) for digest in files]
+    tests = [state.plans.get(heuristics.plan_name(digest)) for digest in files]
     running = any(test is not None and test.status is PlanStatus.RUNNING for test in tests)
     if not files or tests[0] is not None or running or not is_available(state, files[0]):
         return []
@@ -47,7 +47,7 @@ def _test(state: State, key: str, config: GameConfig) -> list[Command]:
     gate = config.gate
     return [
         StartPlan(
-            plan=heuristics.plan_of(files[0]),
+            plan=heuristics.plan_name(files[0]),
             config=key,
             format=Format.SEQUENTIAL,
             players=players,

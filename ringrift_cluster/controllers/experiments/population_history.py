@@ -15,13 +15,13 @@ from statemachine.schema.populations import Population
 def history(population: Population) -> PopulationView:
     """Return all rounds, oldest first. A member keeps its initial settings until it is replaced."""
     vary = population.spec.vary
-    settings = {entry.branch: varying(vary, entry.changes) for entry in population.spec.members}
+    settings = {entry.branch: varied_values(vary, entry.changes) for entry in population.spec.members}
     rounds, hours = [], population.spec.machine_ms / HOUR_MS
     for entry in population.rounds:
         ranked = sorted(entry.elo.items(), key=lambda rated: -rated[1][0])
         members = [RatedMember(name, elo, stderr, settings[name]) for name, (elo, stderr) in ranked]
         if entry.weakest:
-            settings[entry.weakest] = varying(vary, entry.changes)
+            settings[entry.weakest] = varied_values(vary, entry.changes)
         rounds.append(
             PopulationRound(
                 gpu_hours=hours * entry.number / ROUNDS,
@@ -35,7 +35,7 @@ def history(population: Population) -> PopulationView:
     return PopulationView(vary, hours, strongest, rounds)
 
 
-def varying(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
+def varied_values(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
     """Return the values of the varied settings in human-readable form."""
     values = {path: msgspec.json.decode(changes[path]) for path in vary}
     return {path: value if isinstance(value, str) else changes[path] for path, value in values.items()}

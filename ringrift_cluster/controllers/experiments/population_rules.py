@@ -19,20 +19,20 @@ from msgspec.structs import replace
 
 from executors.text import numbers
 from ringrift_cluster.protocol.ranges import dimension, parse_range
-from statemachine.experiments.searches import problem_of
+from statemachine.experiments.searches import validate_dimension
 from statemachine.types import Dimension
 
 #: The significance level: the maximum fraction of rounds in which equally strong branches appear to differ.
-ERROR = 0.05
+SIGNIFICANCE_LEVEL = 0.05
 #: A mutation multiplies or divides a value on a logarithmic scale by this factor.
 FACTOR = 2.0
 #: A mutation moves a value on a linear scale by this fraction of its range. Doubling covers the same fraction of two
 #: orders of magnitude.
 STEP = 0.15
 #: Maximum step as a fraction of the range. In a narrow range, longer steps would reach only the bounds.
-LONGEST_STEP = 1 / 3
+MAX_STEP = 1 / 3
 #: Maximum magnitude of a bound. Larger integers cannot be represented exactly everywhere.
-MOST = 10**15
+MAX_MAGNITUDE = 10**15
 #: Minimum number of significant digits in a generated value.
 DIGITS = 3
 
@@ -65,13 +65,13 @@ def replacement(ratings: Mapping[str, tuple[float, float]], *, always: bool = Fa
     (low, low_error), (high, high_error) = ratings[weakest], ratings[strongest]
     # Ratings relative to their common mean have partly cancelling errors, so scale up the error of a difference.
     stderr = math.hypot(low_error, high_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
-    if weakest != strongest and (always or high - low > least_difference(len(ratings)) * stderr):
+    if weakest != strongest and (always or high - low > critical_difference(len(ratings)) * stderr):
         return Replacement(weakest, strongest)
     return None
 
 
 @lru_cache
-def least_difference(members: int) -> float:
+def critical_difference(members: int) -> float:
     """Return the significant gap between the strongest and weakest member, in standard errors (studentized range)."""
     points = [k / 10 for k in range(-80, 81)]
     normal = NormalDist()
@@ -83,7 +83,7 @@ def least_difference(members: int) -> float:
         inside = (normal.cdf(point + width) - lower_cdf for point, lower_cdf in zip(points, cumulative, strict=True))
         if (
             sum(weight * probability ** (members - 1) for weight, probability in zip(weights, inside, strict=True))
-            < 1 - ERROR
+            < 1 - SIGNIFICANCE_LEVEL
         ):
             low = width
         else:
@@ -110,17 +110,17 @@ def varied_setting(name: str, text: str) -> Dimension:
                 raise ValueError(f"ambiguous range; use {low}.0..{high}.0 for fractions or {low}|{high} for a choice")
             parsed_range = replace(parsed_range, integer=True)
         setting = dimension(name, parsed_range)
-        if problem := problem_of(setting):
+        if problem := validate_dimension(setting):
             raise ValueError(f"the setting {problem}")
         largest = max(abs(parsed_range.low), abs(parsed_range.high))
-        if largest > MOST or parsed_range.high - parsed_range.low < largest / 1e9:
+        if largest > MAX_MAGNITUDE or parsed_range.high - parsed_range.low < largest / 1e9:
             raise ValueError("the bounds must be below 1e15 in magnitude and differ within their first 9 digits")
     except ValueError as error:
         raise ValueError(f"{name}={text!r}: {error}") from error
     return setting
 
 
-def first_values(setting: Dimension, members: int, rng: Random) -> tuple[str, ...]:
+def initial_values(setting: Dimension, members: int, rng: Random) -> tuple[str, ...]:
     """Return an initial value for each member, drawing one value from each equal part of the range."""
     if setting.choices:
         choices = rng.sample(setting.choices, len(setting.choices))
@@ -144,7 +144,7 @@ def vary(setting: Dimension, value: str, rng: Random) -> str:
     try:
         number = float(numbers.value(value))
     except ValueError:
-        return first_values(setting, 1, rng)[0]
+        return initial_values(setting, 1, rng)[0]
     return _Scale(setting).moved(number, rng.random() < 0.5)
 
 
@@ -156,14 +156,14 @@ class _Scale:
         self.low, self.high = float(setting.low), float(setting.high)
         # Widen an integer range so that its bounds cover the same share as the other integers.
         margin = 0.5 if setting.integer else 0.0
-        self.start = self._laid(self.low - margin)
-        self.length = self._laid(self.high + margin) - self.start
+        self.start = self._transform(self.low - margin)
+        self.length = self._transform(self.high + margin) - self.start
 
-    def _laid(self, number: float) -> float:
+    def _transform(self, number: float) -> float:
         return math.log(number) if self.one.log else number
 
     def place(self, number: float) -> float:
-        return (self._laid(number) - self.start) / self.length
+        return (self._transform(number) - self.start) / self.length
 
     def number(self, position: float) -> float:
         transformed = self.start + position * self.length
@@ -175,7 +175,7 @@ class _Scale:
     def moved(self, number: float, up: bool) -> str:
         """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
         number = self.within(number)
-        step = min(math.log(FACTOR) / self.length, LONGEST_STEP) if self.one.log else STEP
+        step = min(math.log(FACTOR) / self.length, MAX_STEP) if self.one.log else STEP
         position, first, last = map(self.place, (number, self.low, self.high))
         if (last - position if up else position - first) < step / 2:
             up = not up

@@ -26,7 +26,7 @@ from statemachine.commands.branches import EndBranch
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import rankings
-from statemachine.evaluation.progress import results_of
+from statemachine.evaluation.progress import plan_results
 from statemachine.models.registry import model_of
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
@@ -38,23 +38,23 @@ from statemachine.types import Format
 
 #: Number of attempts to draw a valid mutation. If all are invalid, the strongest member's settings are copied
 #: unchanged.
-DRAWS = 8
+MAX_MUTATION_ATTEMPTS = 8
 #: The highest priority that a work item can have.
-MOST_URGENT = 1_000
+MAX_PRIORITY = 1_000
 #: Members with one of these statuses do not take part in a round.
-GONE = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
+EXCLUDED_STATUSES = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 
 
 def run_populations(state: State) -> list[Command]:
     """For each population, start the round that is due, or end the round whose matches have finished."""
-    return [command for population in state.populations.values() for command in _go_on(state, population)]
+    return [command for population in state.populations.values() for command in _advance_population(state, population)]
 
 
 def members_of(state: State, population: Population) -> list[Branch]:
     return [state.branches[spec.branch] for spec in population.spec.members]
 
 
-def _go_on(state: State, population: Population) -> list[Command]:
+def _advance_population(state: State, population: Population) -> list[Command]:
     members = members_of(state, population)
     running = [entry for entry in members if entry.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
@@ -68,11 +68,15 @@ def _go_on(state: State, population: Population) -> list[Command]:
     if plan is not None:
         number, matches = plan
         is_finished = matches.status is not PlanStatus.RUNNING
-        return [EndRound(population.spec.population, _read(state, population, number, matches))] if is_finished else []
+        return (
+            [EndRound(population.spec.population, _evaluate_round(state, population, number, matches))]
+            if is_finished
+            else []
+        )
     if due_round <= last_round:
         return []
     return [
-        _begin(
+        _start_round(
             state,
             population,
             due_round,
@@ -81,18 +85,18 @@ def _go_on(state: State, population: Population) -> list[Command]:
     ]
 
 
-def _failed(state: State, population: Population) -> list[Branch]:
+def _failed_members(state: State, population: Population) -> list[Branch]:
     """Return the members whose jobs failed, possibly because of their settings."""
     return [member for member in members_of(state, population) if member.status is BranchStatus.FAILED]
 
 
 def spent_ms(state: State, members: list[Branch]) -> int:
     """Return the total machine time that the members have used."""
-    spent = spending.until_now(state, [member.branch for member in members])
+    spent = spending.current_spending(state, [member.branch for member in members])
     return sum(spent[member.branch].machine_ms - member.start.machine_ms for member in members)
 
 
-def _begin(state: State, population: Population, number: int, members: list[Branch]) -> Command:
+def _start_round(state: State, population: Population, number: int, members: list[Branch]) -> Command:
     """Start the matches of a round, or end the round immediately if all members have the same champion."""
     parent = population.spec.parent
     config = state.configs()[parent]
@@ -100,15 +104,15 @@ def _begin(state: State, population: Population, number: int, members: list[Bran
     available = [one for one in members if is_available(state, champions[one.branch])]
     players = tuple(participant(one, config) for one in dict.fromkeys(champions[one.branch] for one in available))
     if len(players) < 2:
-        champion_trainers = [one for one in available if _made(state, one, champions[one.branch])]
+        champion_trainers = [one for one in available if _trained_champion(state, one, champions[one.branch])]
         return EndRound(
             population.spec.population,
-            _round(state, population, number, {}, _failed(state, population), champion_trainers),
+            _build_round(state, population, number, {}, _failed_members(state, population), champion_trainers),
         )
     group_size = group_games(config)
     games = max(games_of_round(len(players)) // (len(players) - 1) // group_size, 1) * group_size
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
-    priority = min(config.gate.stage.priority + 1, MOST_URGENT)
+    priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
     note = "decides which population member is replaced by a copy of the strongest"
     return StartPlan(population.plan(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
 
@@ -118,36 +122,36 @@ class _Rated(NamedTuple):
     stderr: float
 
 
-def _read(state: State, population: Population, number: int, plan: Plan) -> Round:
+def _evaluate_round(state: State, population: Population, number: int, plan: Plan) -> Round:
     """Rate the members from the matches of a round, and decide which member to replace."""
     if plan.status is not PlanStatus.COMPLETED:
         return Round(number)
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
-    table = ConfigResults("", tuple(results_of(state, plan.spec.plan).values()), {})
+    table = ConfigResults("", tuple(plan_results(state, plan.spec.plan).values()), {})
     rated = {one.participant: _Rated(one.elo, one.stderr) for one in rankings(table)}
     mean = sum(one.elo for one in rated.values()) / len(rated)
-    members = [one for one in members_of(state, population) if one.status not in GONE]
+    members = [one for one in members_of(state, population) if one.status not in EXCLUDED_STATUSES]
     member_players = [(one, player) for one in members if (player := _player(state, one, rated))]
     # If members share a champion, prefer the member that trained it, because its settings produced that model.
-    member_players.sort(key=lambda one: not _made(state, one[0], model_of(one[1])))
+    member_players.sort(key=lambda one: not _trained_champion(state, one[0], model_of(one[1])))
     elo = {one.branch: (round(rated[player].elo - mean), round(rated[player].stderr)) for one, player in member_players}
-    failed = _failed(state, population)
+    failed = _failed_members(state, population)
     selection = replacement(rated, always=bool(failed))
     # Unplayed matches may split the members into two groups that cannot be compared.
     if selection is None or any(not one.player for one in plan.forfeits):
         return Round(number, elo)
     weak = failed or [one for one, player in member_players if player == selection.weakest]
-    return _round(
+    return _build_round(
         state, population, number, elo, weak, [one for one, player in member_players if player == selection.strongest]
     )
 
 
-def _made(state: State, member: Branch, champion: str) -> bool:
+def _trained_champion(state: State, member: Branch, champion: str) -> bool:
     """Return whether a member trained this champion itself instead of inheriting it."""
     return state.models[champion].config == member.branch
 
 
-def _round(
+def _build_round(
     state: State,
     population: Population,
     number: int,
@@ -165,7 +169,7 @@ def _round(
         return Round(number, elo)
     # Replace the weak member that has trained for the longest time since it was started or last replaced.
     weakest, strongest = min(weak, key=lambda member: max(member.since, member.seq)), strong[0]
-    changes = _varied(state, population, strongest, Random(f"{population.spec.seed} {number}"))
+    changes = _mutated_changes(state, population, strongest, Random(f"{population.spec.seed} {number}"))
     return Round(number, elo, weakest.branch, strongest.branch, changes)
 
 
@@ -178,14 +182,14 @@ def _player(state: State, member: Branch, rated: Mapping[str, object]) -> str:
     return next((players[digest] for digest in (*own_champions, member.model) if digest in players), "")
 
 
-def _varied(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
+def _mutated_changes(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
     """Return the strongest member's overrides, with each varied setting mutated by one step."""
     parent = population.spec.parent
     config = state.settings[f"config/{parent}"].value
-    for _ in range(DRAWS):
+    for _ in range(MAX_MUTATION_ATTEMPTS):
         changes = dict(strongest.spec.changes)
         for path, text in population.spec.vary.items():
-            changes[path] = _stepped(path, text, changes[path], rng)
+            changes[path] = _mutate_value(path, text, changes[path], rng)
         try:
             branch_settings.settings_of(parent, config, changes)
         except ValueError:
@@ -194,7 +198,7 @@ def _varied(state: State, population: Population, strongest: Branch, rng: Random
     return strongest.spec.changes
 
 
-def _stepped(path: str, text: str, value: str, rng: Random) -> str:
+def _mutate_value(path: str, text: str, value: str, rng: Random) -> str:
     """Mutate a JSON-encoded setting and preserve its JSON type. Job parameters are encoded as strings."""
     old = msgspec.json.decode(value)
     is_text = isinstance(old, str)

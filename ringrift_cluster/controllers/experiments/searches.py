@@ -19,7 +19,7 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
-from statemachine.experiments.searches import FAILED, evaluation_name, is_better, named
+from statemachine.experiments.searches import FAILED, evaluation_name, is_better, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -30,7 +30,7 @@ from statemachine.tallies import score_of_counts
 #: The job template that runs the optimizer. It is created when the first search starts.
 TEMPLATE = "search-ask"
 #: The optimizer runs ahead of self-play, because the rest of the search waits for it.
-ASK_PRIORITY = 100
+OPTIMIZER_PRIORITY = 100
 #: An evaluation parameter with this value is replaced by the candidate, encoded as heuristic weights.
 WEIGHTS = "{weights}"
 #: The metric for the fraction of points won. The built-in evaluation reports it, and it is computed for programs that
@@ -46,31 +46,31 @@ def run_searches(state: State) -> list[Command]:
     for search in state.searches.values():
         if search.status is not SearchStatus.RUNNING:
             continue
-        if search.best is not None and _reached(search.spec, search.best.value):
-            commands += _end(
+        if search.best is not None and _target_reached(search.spec, search.best.value):
+            commands += _finish_search(
                 state, search, SearchStatus.COMPLETED, f"the target value {search.spec.target} was reached"
             )
         else:
-            commands += _evaluate(state, search) if is_open(search) else _go_on(state, search)
+            commands += _evaluate(state, search) if is_open(search) else _next_generation(state, search)
     return commands
 
 
-def _end(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
+def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
     """End a search. A search for heuristic weights first writes its best candidate to a file for testing."""
     evaluation = search.spec.evaluation
     if search.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
-        return [_ended(search, status, reason)]
+        return [_end_command(search, status, reason)]
     name = file_item(search.spec.search)
     item = state.work.get(name)
     if item is None:
-        text = heuristic_weights.encode(named(search.spec, search.best.candidate))
+        text = heuristic_weights.encode(parameters_by_name(search.spec, search.best.candidate))
         params = {heuristic_weights.FILE: text}
-        return [AddWork(name, "search", evaluation.config, ASK_PRIORITY, TEMPLATE, params)]
+        return [AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_ended(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
-    return [_ended(search, status, reason)]
+        return [_end_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+    return [_end_command(search, status, reason)]
 
 
 def file_item(search: str) -> str:
@@ -78,7 +78,7 @@ def file_item(search: str) -> str:
     return f"search/{search}/{heuristic_weights.FILE}"
 
 
-def _ended(search: Search, status: SearchStatus, reason: str) -> EndSearch:
+def _end_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
     return EndSearch(search.spec.search, status, reason[:MAX_REASON])
 
 
@@ -98,15 +98,15 @@ def _evaluate(state: State, progress: Search) -> list[Command]:
         name = evaluation_name(search.search, progress.generation, number)
         item = state.work.get(name)
         if item is None:
-            params = params_of(search.evaluation, named(search, progress.candidates[number]))
+            params = evaluation_params(search.evaluation, parameters_by_name(search, progress.candidates[number]))
             commands.append(complete(state, replace(search.evaluation, work=name, params=params)))
         elif item.status not in OPEN_WORK:
-            value, failure = value_of(item, search.measure)
+            value, failure = measured_value(item, search.measure)
             commands.append(TellCandidate(search.search, progress.generation, number, value, failure, source=name))
     return commands
 
 
-def params_of(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
+def evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
     """Return the parameters of the work item that evaluates a candidate."""
     if not _evaluates_player(evaluation):
         return evaluation.params | candidate
@@ -118,11 +118,11 @@ def _evaluates_player(evaluation: AddWork) -> bool:
     return WEIGHTS in evaluation.params.values()
 
 
-def value_of(item: Work, measure: str) -> tuple[str, str]:
+def measured_value(item: Work, measure: str) -> tuple[str, str]:
     """Return the value that a finished evaluation measured and an error message. One of the two is empty."""
     if item.status is not WorkStatus.COMPLETED:
         return "", f"{item.work} is {item.status}: {item.reason}"[:MAX_REASON]
-    metrics = {**score_of(item.counts), **item.metrics, **item.counts}
+    metrics = {**score_metric(item.counts), **item.metrics, **item.counts}
     if measure not in metrics:
         reported_names = ", ".join([*item.counts, *item.metrics]) or "nothing"
         return "", f"{item.work} did not report the metric {measure!r}; it reported {reported_names}"[:MAX_REASON]
@@ -134,18 +134,18 @@ def value_of(item: Work, measure: str) -> tuple[str, str]:
         return "", f"{item.work} reported {measure} = {text[:40]!r}, which {error}; {remedy}"[:MAX_REASON]
 
 
-def score_of(counts: Mapping[str, int]) -> dict[str, float]:
+def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
     """Compute the `score` metric (the fraction of points won) from a program's win counts."""
     won, drawn, lost = score_of_counts(counts)
     games = won + drawn + lost
     return {SCORE: (won + drawn / 2) / games} if games else {}
 
 
-def _go_on(state: State, progress: Search) -> list[Command]:
+def _next_generation(state: State, progress: Search) -> list[Command]:
     """End a search, or run its optimizer to generate the next generation of candidates."""
     search = progress.spec
     if outcome := verdict(progress):
-        return _end(state, progress, *outcome)
+        return _finish_search(state, progress, *outcome)
     name = f"search/{search.search}/{progress.generation + 1}/ask"
     item = state.work.get(name)
     if item is None:
@@ -153,19 +153,19 @@ def _go_on(state: State, progress: Search) -> list[Command]:
             replace(search, evaluation=None), progress.generation + 1, progress.optimizer, progress.values
         )
         optimizer_item = AddWork(
-            work=name, work_type="search", template=TEMPLATE, priority=ASK_PRIORITY, params=split(optimizer_input)
+            work=name, work_type="search", template=TEMPLATE, priority=OPTIMIZER_PRIORITY, params=split(optimizer_input)
         )
         return [optimizer_item] if state.template(TEMPLATE) else [_template(), optimizer_item]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_ended(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+        return [_end_command(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
     try:
         optimizer_output = join(item.metrics, Candidates)
     except msgspec.MsgspecError as error:
-        return [_ended(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")]
+        return [_end_command(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")]
     if optimizer_output.over:
-        return _end(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
+        return _finish_search(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
     return [
         BeginGeneration(search.search, progress.generation + 1, optimizer_output.candidates, optimizer_output.optimizer)
     ]
@@ -187,7 +187,7 @@ def verdict(progress: Search) -> tuple[SearchStatus, str] | None:
     return None
 
 
-def _reached(search: StartSearch, value: str) -> bool:
+def _target_reached(search: StartSearch, value: str) -> bool:
     return bool(search.target) and not is_better(search, search.target, value)
 
 

@@ -16,8 +16,8 @@ from statemachine.state import State
 #: Maximum number of jobs stopped in one pass.
 MAX_STOPPED = 64
 #: Approximate number of jobs examined in one pass, and the time after which the next subset of nodes is examined.
-MAX_LOOKED = 10_000
-TURN_MS = 10_000
+MAX_EXAMINED = 10_000
+ROTATION_INTERVAL_MS = 10_000
 
 
 def stop_hung_jobs(state: State) -> list[Command]:
@@ -27,8 +27,8 @@ def stop_hung_jobs(state: State) -> list[Command]:
     """
     commands: list[Command] = []
     # With very many jobs, each pass examines only a subset of the nodes. A hung job is still found in a later pass.
-    subset_count = 1 + state.index.live_total // MAX_LOOKED
-    subset = state.now_ms // TURN_MS % subset_count
+    subset_count = 1 + state.index.live_total // MAX_EXAMINED
+    subset = state.now_ms // ROTATION_INTERVAL_MS % subset_count
     for job_names in islice(state.index.live_jobs.values(), subset, None, subset_count):
         for name in job_names:
             job = state.jobs[name]
@@ -41,7 +41,7 @@ def stop_hung_jobs(state: State) -> list[Command]:
     return commands
 
 
-def release_held_nodes(state: State) -> list[Command]:
+def release_quarantined_nodes(state: State) -> list[Command]:
     """Release all quarantined nodes of a hardware class (GPU or CPU-only) if more than half of it is quarantined.
 
     If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From

@@ -41,7 +41,7 @@ def batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int, max
 
 
 #: Minimum interval between two heartbeat proposals.
-EVERY_S = 1.0
+PROPOSAL_INTERVAL_S = 1.0
 #: A heartbeat is dropped if it cannot be proposed within this time.
 STALE_S = 5.0
 #: Maximum number of heartbeats and bytes per command. Heartbeats of busy nodes are large because they list many jobs.
@@ -50,7 +50,7 @@ MAX_BYTES = MAX_COMMAND_BYTES // 2
 
 
 @dataclass
-class _WaitingBeat:
+class _PendingHeartbeat:
     beat: Beat
     since_s: float
     answers: list[asyncio.Future[int]] = field(default_factory=list)
@@ -60,12 +60,16 @@ class HeartbeatCollector:
     """Holds the newest pending heartbeat of each node. `record` adds heartbeats, and `run` proposes them."""
 
     def __init__(
-        self, replica: Replica, *, every_s: float = EVERY_S, monotonic_s: Callable[[], float] = time.monotonic
+        self,
+        replica: Replica,
+        *,
+        every_s: float = PROPOSAL_INTERVAL_S,
+        monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._replica = replica
         self._every_s = every_s
         self._now = monotonic_s
-        self._waiting: dict[str, _WaitingBeat] = {}
+        self._waiting: dict[str, _PendingHeartbeat] = {}
         self._wake = asyncio.Event()
 
     async def record(self, beat: Beat) -> int:
@@ -73,7 +77,7 @@ class HeartbeatCollector:
 
         Raise ReplicaError if the heartbeat cannot be proposed, or Refused if the state machine rejects it.
         """
-        _check(beat)
+        _validate_heartbeat(beat)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         pending = self._waiting.get(beat.peer)
         if pending is None or pending.beat.incarnation != beat.incarnation:
@@ -82,7 +86,7 @@ class HeartbeatCollector:
                     pending,
                     Refused(Code.STALE_INCARNATION, f"a newer process of node {beat.peer!r} has replaced this one"),
                 )
-            self._waiting[beat.peer] = _WaitingBeat(beat, self._now(), [future])
+            self._waiting[beat.peer] = _PendingHeartbeat(beat, self._now(), [future])
         else:
             # Counts are cumulative, so the newer heartbeat replaces the older one. Omitted fields keep their old
             # values.
@@ -111,7 +115,7 @@ class HeartbeatCollector:
     async def _flush(self) -> None:
         self._wake.clear()
         waiting, self._waiting = self._waiting, {}
-        fresh: list[_WaitingBeat] = []
+        fresh: list[_PendingHeartbeat] = []
         for pending in waiting.values():
             if self._now() - pending.since_s > STALE_S:
                 _fail(
@@ -122,7 +126,7 @@ class HeartbeatCollector:
         for batch in batches(fresh, lambda pending: len(msgspec.msgpack.encode(pending.beat)), MAX_BEATS, MAX_BYTES):
             await self._propose(batch)
 
-    async def _propose(self, batch: list[_WaitingBeat]) -> None:
+    async def _propose(self, batch: list[_PendingHeartbeat]) -> None:
         command = encode_command(RecordHeartbeats(tuple(pending.beat for pending in batch)))
         try:
             proposed = await self._replica.propose([command], timeout_s=STALE_S)
@@ -145,7 +149,7 @@ class HeartbeatCollector:
                         future.set_result(proposed.index)
 
 
-def _check(beat: Beat) -> None:
+def _validate_heartbeat(beat: Beat) -> None:
     """Raise Refused if a heartbeat does not survive encoding and decoding.
 
     Heartbeats from this node's own agents bypass API validation, and one invalid heartbeat would fail the whole batch.
@@ -156,7 +160,7 @@ def _check(beat: Beat) -> None:
         raise Refused(Code.INVALID, f"cannot encode the heartbeat of {beat.peer!r} for the Raft log: {error}") from None
 
 
-def _fail(pending: _WaitingBeat, error: Exception) -> None:
+def _fail(pending: _PendingHeartbeat, error: Exception) -> None:
     for future in pending.answers:
         if not future.done():
             future.set_exception(error)

@@ -15,8 +15,8 @@ from statemachine.schema.peers import SSH, PeerStatus
 from statemachine.state import State
 
 #: Maximum number of suspects probed per round, and number of other nodes that probe a suspect for the leader.
-PROBES = 64
-HELPERS = 3
+MAX_PROBES = 64
+INDIRECT_PROBERS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ def suspects(state: State, leader: str) -> list[Suspect]:
         and peer.role != SSH
         and state.now_ms - max(peer.heard_at_ms, peer.vouched_at_ms)
         >= min(half_timeout_ms, state.timing.suspect_after_ms)
-    ][:PROBES]
+    ][:MAX_PROBES]
     if not overdue:
         return []
     alive = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and peer.role != SSH]
@@ -54,6 +54,6 @@ def suspects(state: State, leader: str) -> list[Suspect]:
         def rank(prober: tuple[str, str]) -> bytes:
             return blake2b(f"{suspect} {prober[0]} {state.now_ms}".encode(), digest_size=8).digest()
 
-        return tuple(nsmallest(HELPERS, probers, key=rank))
+        return tuple(nsmallest(INDIRECT_PROBERS, probers, key=rank))
 
     return [Suspect(peer.peer, peer.incarnation, peer.address, helpers(peer.peer)) for peer in overdue]

@@ -9,21 +9,26 @@ from __future__ import annotations
 
 from itertools import count
 
-from ringrift_cluster.controllers.evaluation.gauntlets import OVER, ended, new_test, play_on
-from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms, left_over, participant
-from ringrift_cluster.controllers.training.validation import problem_of
+from ringrift_cluster.controllers.evaluation.gauntlets import (
+    GAUNTLET_FINISHED_REASON,
+    advance_gauntlet,
+    conclude_without_verdict,
+    new_test,
+)
+from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms, obsolete_evaluations, participant
+from ringrift_cluster.controllers.training.validation import validation_failure
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.gauntlets import watch_of
+from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.models.registry import failed_tests_of, model_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
 #: Delay before a failed gating match is retried. The delay doubles with each failure.
@@ -37,7 +42,7 @@ def run_gauntlets(state: State) -> list[Command]:
     """Start, advance and conclude the gating matches of each config, and promote the candidates that pass."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        regression_check = _watch(state, key)
+        regression_check = _regression_check_name(state, key)
         tests = [
             test for test in open_tests(state, key, GauntletStatus.RUNNING) if test.spec.gauntlet != regression_check
         ]
@@ -45,10 +50,10 @@ def run_gauntlets(state: State) -> list[Command]:
             commands += _continue_test(state, config, test)
         if not tests and config.enabled:
             commands += _start_test(state, key, config)
-    for item, test in left_over(state, state.gauntlets):
+    for item, test in obsolete_evaluations(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
-            commands.append(CancelWork(item.work, f"{OVER}: {test.status}"))
+            commands.append(CancelWork(item.work, f"{GAUNTLET_FINISHED_REASON}: {test.status}"))
     return commands
 
 
@@ -58,10 +63,10 @@ def open_tests(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]
     return [test for test in tests if test.status is status]
 
 
-def _watch(state: State, key: str) -> str:
+def _regression_check_name(state: State, key: str) -> str:
     """Return the name of the champion's regression check, which the `watch` controller manages."""
     champion = state.models.get(queries.champion(state, key))
-    watch = watch_of(state, champion) if champion else None
+    watch = regression_check_for(state, champion) if champion else None
     return watch[0] if watch else ""
 
 
@@ -70,11 +75,11 @@ def untested_candidates(state: State, key: str) -> list[str]:
     waiting = [digest for digest in queries.candidates(state, key) if not failed_tests_of(state.models[digest])]
     if state.cluster.feature_level < 2 or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
-    undecided = _undecided(state, key)
+    undecided = _inconclusive_tests(state, key)
     return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
 
 
-def _undecided(state: State, key: str) -> dict[str, Gauntlet]:
+def _inconclusive_tests(state: State, key: str) -> dict[str, Gauntlet]:
     """Return the latest inconclusive gating match of each candidate that reached the game limit without a decision."""
     config = state.config(key)
     min_games = config.gate.floor_games if config else 0
@@ -102,7 +107,7 @@ def _retests(state: State, key: str, config: GameConfig) -> list[str]:
 def _start_test(state: State, key: str, config: GameConfig) -> list[Command]:
     """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
     candidates = queries.candidates(state, key)
-    validated = [digest for digest in candidates if problem_of(state, key, config, digest) == ""]
+    validated = [digest for digest in candidates if validation_failure(state, key, config, digest) == ""]
     if not validated:
         return []
     champion = queries.champion(state, key)
@@ -111,13 +116,13 @@ def _start_test(state: State, key: str, config: GameConfig) -> list[Command]:
         return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
     if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
         return [_new_test(state, key, config, untested[0], champion)]
-    undecided = _undecided(state, key) if state.cluster.feature_level >= 2 else {}
+    undecided = _inconclusive_tests(state, key) if state.cluster.feature_level >= 2 else {}
     for digest in reversed(validated):
         test = undecided.get(digest)
         if test is not None and is_available(state, digest):
-            if test.spec.opponent != participant(champion, config) or _is_counted_anew(state, config, test):
+            if test.spec.opponent != participant(champion, config) or _template_changed(state, config, test):
                 return [_new_test(state, key, config, digest, champion)]
-            return [ResumeGauntlet(test.spec.gauntlet, games_of(test.tally) + config.gate.cap_games)]
+            return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
     due = [digest for digest in _retests(state, key, config) if digest in validated]
     return [_new_test(state, key, config, due[0], champion)] if due else []
 
@@ -136,11 +141,11 @@ def _continue_test(state: State, config: GameConfig, test: Gauntlet) -> list[Com
     against_champion = spec.opponent == participant(champion, config)
     if model_of(spec.opponent) and not against_champion and _is_outdated(state, test, champion):
         note = "the champion or its evaluation harness changed during the gating match"
-        return [ended(test, GauntletStatus.SUPERSEDED, note)]
-    if against_champion and _is_counted_anew(state, config, test):
+        return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
+    if against_champion and _template_changed(state, config, test):
         note = f"the evaluation template (template/{config.gate.stage.template}) changed during the gating match"
-        return [ended(test, GauntletStatus.SUPERSEDED, note)]
-    commands = play_on(state, config, test)
+        return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
+    commands = advance_gauntlet(state, config, test)
     for command in commands:
         if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
             long_enough = command.evidence.games >= config.gate.floor_games
@@ -149,7 +154,7 @@ def _continue_test(state: State, config: GameConfig, test: Gauntlet) -> list[Com
     return commands
 
 
-def _is_counted_anew(state: State, config: GameConfig, test: Gauntlet) -> bool:
+def _template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
     """Return whether the evaluation template changed after a gating match started, which may change how games are
     scored.
     """

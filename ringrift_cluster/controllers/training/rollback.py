@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.gauntlets import ended, new_test, play_on
+from ringrift_cluster.controllers.evaluation.gauntlets import advance_gauntlet, conclude_without_verdict, new_test
 from ringrift_cluster.controllers.evaluation.pairings import participant
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
-from statemachine.evaluation.gauntlets import watch_of
+from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.models.registry import model_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 
 
 def watch_champions(state: State) -> list[Command]:
@@ -30,22 +30,22 @@ def watch_champions(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in state.configs().items():
         champion = state.models.get(queries.champion(state, key))
-        watch = watch_of(state, champion) if champion and config.enabled else None
+        watch = regression_check_for(state, champion) if champion and config.enabled else None
         if champion is None or watch is None or champion.config != key:
             continue
         name, predecessor = watch
         test = state.gauntlets.get(name)
         if test is None:
             if config.gate.watch_games and [model_of(predecessor)] == queries.champions(state, key)[1:2]:
-                commands += _begin(state, config, champion, name, predecessor)
+                commands += _start_check(state, config, champion, name, predecessor)
         elif test.status is GauntletStatus.RUNNING:
-            commands += _continue(state, config, test, predecessor)
+            commands += _continue_check(state, config, test, predecessor)
         elif test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
-            commands += _go_back(state, champion, test, model_of(predecessor))
+            commands += _roll_back(state, champion, test, model_of(predecessor))
     return commands
 
 
-def _begin(state: State, config: GameConfig, champion: Model, name: str, predecessor: str) -> list[Command]:
+def _start_check(state: State, config: GameConfig, champion: Model, name: str, predecessor: str) -> list[Command]:
     if not is_available(state, champion.digest) or not is_available(state, model_of(predecessor)):
         return []
     gate = config.gate
@@ -54,17 +54,21 @@ def _begin(state: State, config: GameConfig, champion: Model, name: str, predece
     return [replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)]
 
 
-def _continue(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
+def _continue_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
     if predecessor != participant(model_of(predecessor), config):
-        return [ended(test, GauntletStatus.SUPERSEDED, "the evaluation harness changed during the regression check")]
-    return play_on(state, config, test, urgent=False)
+        return [
+            conclude_without_verdict(
+                test, GauntletStatus.SUPERSEDED, "the evaluation harness changed during the regression check"
+            )
+        ]
+    return advance_gauntlet(state, config, test, urgent=False)
 
 
-def _go_back(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
+def _roll_back(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
     previous_model = state.models[predecessor]
     if previous_model.status is not ModelStatus.FORMER or predecessor not in state.artifacts:
         return []
-    won, drawn, lost = score_of(test.tally)
+    won, drawn, lost = wins_draws_losses(test.tally)
     result = f"{won + drawn / 2:g} points in {won + drawn + lost} games"
     reason = f"the model scored {result} against the previous champion in {test.spec.gauntlet}"
     return [RollbackModel(champion.config, predecessor, champion.digest, reason)]

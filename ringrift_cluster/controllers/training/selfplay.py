@@ -11,11 +11,11 @@ import math
 from collections import Counter
 from collections.abc import Mapping
 
-from executors.jobs.templates import seed_of
+from executors.jobs.templates import seed_for_work
 from ringrift_cluster.controllers.training.validation import may_be_first
-from ringrift_cluster.controllers.work_defaults import with_files
+from ringrift_cluster.controllers.work_defaults import with_default_inputs
 from ringrift_cluster.controllers.work_items import models_read, next_name, params_at, work_item
-from ringrift_cluster.scheduler.node_cache import Nodes, nodes_of
+from ringrift_cluster.scheduler.node_cache import NodeCache, node_cache_for
 from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
@@ -28,27 +28,27 @@ from statemachine.settings.game_configs import GameConfig, Selfplay
 from statemachine.state import State
 from statemachine.types import Input, Needs
 from statemachine.work import availability
-from statemachine.work.window import learnt_from, window
+from statemachine.work.window import totals_with_shared_games, window
 
 
 def queue_selfplay(state: State) -> list[Command]:
     """Queue self-play work items until each config reaches its target queue depth or the limit on pending items."""
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
     champions = {key: champion for key in enabled if (champion := queries.champion(state, key))}
-    nodes = nodes_of(state)
+    nodes = node_cache_for(state)
     nodes.refresh(state)
-    targets = _stocks(state, {key: config for key, config in enabled.items() if key in champions}, nodes)
-    unreachable_jobs = _on_silent_nodes(state)
+    targets = _target_queue_depths(state, {key: config for key, config in enabled.items() if key in champions}, nodes)
+    unreachable_jobs = _jobs_on_unreachable_nodes(state)
     commands: list[Command] = []
     for key, config in enabled.items():
         if key in champions:
-            commands += _selfplay(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
+            commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
         elif not any(may_be_first(state, key, digest) for digest in queries.candidates(state, key)):
-            commands += _initial(state, key, config)
+            commands += _queue_initial_model(state, key, config)
     return commands
 
 
-def _on_silent_nodes(state: State) -> Counter[str]:
+def _jobs_on_unreachable_nodes(state: State) -> Counter[str]:
     """Count each config's self-play jobs on nodes that have long been unreachable, so that replacements are queued.
 
     Nodes that are only briefly unreachable are ignored, because they usually return with their jobs still running.
@@ -65,7 +65,7 @@ def _on_silent_nodes(state: State) -> Counter[str]:
     )
 
 
-def _stocks(state: State, configs: Mapping[str, GameConfig], nodes: Nodes) -> dict[str, int]:
+def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes: NodeCache) -> dict[str, int]:
     """Return each config's target number of unfinished self-play items. It is 0 if self-play is too far ahead of
     training.
     """
@@ -74,10 +74,10 @@ def _stocks(state: State, configs: Mapping[str, GameConfig], nodes: Nodes) -> di
         if config.selfplay.stock:
             configs_by_needs.setdefault(state.needs_of(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
-    games_per_job = _games_a_job(state)
+    games_per_job = _mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
         limits = {
-            key: _jobs_wanted(state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job))
+            key: _job_limit(state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job))
             for key, config in group.items()
         }
         total = sum(config.selfplay.stock for config in group.values())
@@ -102,7 +102,7 @@ def divide(total: int, shares: Mapping[str, float], limits: Mapping[str, float])
     return allocations
 
 
-def _games_a_job(state: State) -> dict[str, float]:
+def _mean_games_per_job(state: State) -> dict[str, float]:
     """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
     games: dict[str, list[int]] = {}
     for names in state.index.live_jobs.values():
@@ -112,7 +112,7 @@ def _games_a_job(state: State) -> dict[str, float]:
     return {key: sum(counts) / len(counts) for key, counts in games.items()}
 
 
-def _jobs_wanted(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
+def _job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
     """Return the maximum number of unfinished self-play items before training must consume the games already played.
 
     The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating.
@@ -124,7 +124,7 @@ def _jobs_wanted(state: State, key: str, selfplay: Selfplay, games_per_job: floa
         return 0
     if not selfplay.ahead_games:
         return math.inf
-    totals = learnt_from(state, key)
+    totals = totals_with_shared_games(state, key)
     unused = totals.new_games if totals else 0
     if not window(state, key, 1, there=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
@@ -132,19 +132,19 @@ def _jobs_wanted(state: State, key: str, selfplay: Selfplay, games_per_job: floa
     return max(math.ceil((selfplay.ahead_games - unused) / games_per_job), 0)
 
 
-def _initial(state: State, key: str, config: GameConfig) -> list[Command]:
+def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Command]:
     name = next_name(state, f"initial-{key}")
     if name is None:
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
-    params = {"seed": str(seed_of(f"{name}-{len(state.index.models.get(key, ()))}"))}
+    params = {"seed": str(seed_for_work(f"{name}-{len(state.index.models.get(key, ()))}"))}
     return [work_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
 
 
-def _selfplay(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
+def _refill_queue(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
     selfplay = config.selfplay
     group = state.index.group("selfplay", key)
-    lost = _lost(state, key, champion)
+    lost = _items_with_lost_inputs(state, key, champion)
     pending = state.index.open_items("selfplay", key, WorkStatus.PENDING) - len(lost)
     # User-submitted items count only while they run, because a pending one may never be scheduled.
     running = sum(state.index.open_items("selfplay", key, status) for status in LIVE_WORK)
@@ -156,7 +156,7 @@ def _selfplay(state: State, key: str, config: GameConfig, champion: str, target:
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
     cancelled: list[Command] = [CancelWork(work=name, reason=reason) for name in lost]
     return cancelled + [
-        with_files(
+        with_default_inputs(
             state,
             work_item(
                 # The sequence number increases with every item, so names are never reused.
@@ -172,12 +172,12 @@ def _selfplay(state: State, key: str, config: GameConfig, champion: str, target:
     ]
 
 
-def _lost(state: State, key: str, champion: str) -> list[str]:
+def _items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
     """Return this controller's pending items whose former champion or heuristic weights are not available on any node.
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
-    unavailable = models_read(state, key, availability.unserved) - {champion}
+    unavailable = models_read(state, key, availability.is_unavailable) - {champion}
     group = state.index.group("selfplay", key)
     if not unavailable or group is None:
         return []

@@ -23,13 +23,13 @@ from ringrift_cluster.controllers.evaluation.pairings import participant, record
 from ringrift_cluster.controllers.training.promotion import untested_candidates
 from ringrift_cluster.controllers.training.window import window_games
 from ringrift_cluster.controllers.work_items import (
-    STRANDED,
-    failed_before,
+    LOST_INPUT_REASON,
+    dependency_failure,
+    has_lost_input,
     next_name,
-    numbered,
+    numbered_items,
     params_at,
-    stranded,
-    waited_for,
+    transitive_dependencies,
     work_item,
 )
 from statemachine import queries
@@ -44,41 +44,41 @@ from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import availability
-from statemachine.work.window import games_inputs, learnt_from, window
+from statemachine.work.window import games_inputs, totals_with_shared_games, window
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
 #: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
-BUCKET = 4
+BUCKET_CAPACITY = 4
 
 
 def queue_training(state: State) -> list[Command]:
     """Queue one training job at a time per config, unless too many candidate models are waiting for a gating match."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        totals = learnt_from(state, key)
+        totals = totals_with_shared_games(state, key)
         if not config.enabled or totals is None:
             continue
         current_item = state.work.get(state.index.unique.get(f"training/{key}", ""))
         if current_item is not None:
             if current_item.work.startswith(f"training-{key}-"):
-                commands += _give_up(state, current_item)
+                commands += _cancel_if_blocked(state, current_item)
             continue
         if totals.new_games < config.training.games_between:
             continue
         if len(untested_candidates(state, key)) < config.training.max_candidates:
-            commands += _train(state, key, config, totals)
+            commands += _training_items(state, key, config, totals)
     return commands
 
 
-def _train(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
+def _training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """Build a training work item and its preprocessing items. Return no items if the games or parent model are
     unavailable.
     """
     settings = config.training
     name = _next_training(state, f"training-{key}-g{totals.generations + 1}")
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
-    if name is None or not (parent := _parent(state, key, config)):
+    if name is None or not (parent := _parent_model(state, key, config)):
         return []
     commands: list[AddWork] = []
     previous_step = ""
@@ -116,7 +116,7 @@ def _next_training(state: State, stem: str) -> str | None:
 
     The delay after a failure is skipped if one of the failed item's input files has been removed.
     """
-    earlier, (name,) = numbered(state, stem)
+    earlier, (name,) = numbered_items(state, stem)
     if earlier and earlier[-1].status not in OPEN_WORK:
         files = (digest for item in training_chain(state, earlier[-1]) for digest in item.reads)
         if any(digest not in state.artifacts for digest in files):
@@ -124,16 +124,16 @@ def _next_training(state: State, stem: str) -> str | None:
     return next_name(state, stem)
 
 
-def _give_up(state: State, training: Work) -> list[Command]:
+def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
     """Cancel a training item and its preprocessing items if any of them can never run."""
-    chain = [training, *waited_for(state, training)]
-    reasons = (STRANDED if stranded(state, item) else failed_before(state, item) for item in chain)
+    chain = [training, *transitive_dependencies(state, training)]
+    reasons = (LOST_INPUT_REASON if has_lost_input(state, item) else dependency_failure(state, item) for item in chain)
     reason = next(filter(None, reasons), "")
     waiting = [item.work for item in chain if reason and item.status is WorkStatus.PENDING]
     return [CancelWork(work=name, reason=reason[:256]) for name in waiting]
 
 
-def _parent(state: State, key: str, config: GameConfig) -> str:
+def _parent_model(state: State, key: str, config: GameConfig) -> str:
     """Return the model to continue training from: the newest available model that is not weaker than the champion.
 
     This may be the champion itself, or a model that scored at least 50 % against it or has not played it. If no such
@@ -142,8 +142,8 @@ def _parent(state: State, key: str, config: GameConfig) -> str:
     champion = queries.champion(state, key)
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
-    available = [digest for digest in queries.models_there(state, key) if state.models[digest].seq > since]
-    if champion and state.models[champion].config != key and not availability.unserved(state, champion):
+    available = [digest for digest in queries.available_models(state, key) if state.models[digest].seq > since]
+    if champion and state.models[champion].config != key and not availability.is_unavailable(state, champion):
         available.append(champion)  # A new branch starts with its parent's champion.
     eligible = (
         model for model in available if model == champion or not _is_weaker(state, key, config, model, champion)
@@ -168,6 +168,6 @@ def schedule(rules: Training, totals: Totals) -> dict[str, str]:
     """Return the training parameters that depend on the number of games played and override the stage's values."""
     params = {}
     if rules.steps_per_thousand_games:
-        new_games = min(totals.new_games, BUCKET * rules.games_between)
+        new_games = min(totals.new_games, BUCKET_CAPACITY * rules.games_between)
         params["steps"] = str(max(1, new_games * rules.steps_per_thousand_games // 1_000))
     return params | params_at(rules.params_by_games, totals.games_behind)

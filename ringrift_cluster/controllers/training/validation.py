@@ -21,14 +21,14 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     changed_at_ms,
-    is_silent,
+    is_on_unreachable_node,
     next_evaluations,
     participant,
     record,
 )
-from ringrift_cluster.controllers.work_items import STRANDED, is_available, stranded
+from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_available
 from statemachine import queries
-from statemachine.alarms.failing import again_at_ms
+from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
@@ -43,7 +43,7 @@ GAMES = 40
 ATTEMPTS = 2
 #: Error classes that the model may have caused. Other errors are attributed to the node, and the gating match then
 #: retries the candidate elsewhere.
-ITS_OWN = frozenset({"user", "no_output"})
+MODEL_ERROR_CLASSES = frozenset({"user", "no_output"})
 MAX_REASON = 500
 REPLACED = "the node became unreachable, so the match was queued again for another node"
 
@@ -62,14 +62,14 @@ def validate_models(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in state.configs().items():
         candidates = queries.candidates(state, key) if config.enabled else []
-        findings = {digest: _finding(state, key, config, digest) for digest in candidates}
+        findings = {digest: _check_candidate(state, key, config, digest) for digest in candidates}
         commands += [
             RefuseModel(key, digest, finding.problem) for digest, finding in findings.items() if finding.problem
         ]
         players = {finding.player for finding in findings.values()}
         for digest in filter(None, (*candidates, queries.champion(state, key) if candidates else "")):
             rows, name = validations(state, key, digest)
-            commands += [CancelWork(row.work, STRANDED) for row in rows if stranded(state, row)]
+            commands += [CancelWork(row.work, LOST_INPUT_REASON) for row in rows if has_lost_input(state, row)]
             commands += [CancelWork(row.work, REPLACED) for row in rows[:-1] if row.status in OPEN_WORK]
             if digest in players and is_available(state, digest):
                 pairing = Pairing(key, participant(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
@@ -78,9 +78,9 @@ def validate_models(state: State) -> list[Command]:
     return commands
 
 
-def problem_of(state: State, key: str, config: GameConfig, digest: str) -> str | None:
+def validation_failure(state: State, key: str, config: GameConfig, digest: str) -> str | None:
     """Return why a candidate failed the baseline check, "" if it passed, or None if the outcome is not known yet."""
-    return _finding(state, key, config, digest).problem
+    return _check_candidate(state, key, config, digest).problem
 
 
 def may_be_first(state: State, key: str, digest: str) -> bool:
@@ -90,7 +90,7 @@ def may_be_first(state: State, key: str, digest: str) -> bool:
     )
 
 
-def _finding(state: State, key: str, config: GameConfig, digest: str) -> Finding:
+def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> Finding:
     if state.cluster.feature_level < 2 or not config.gate.baselines or not state.controller("validation").enabled:
         return Finding("")
     champion = queries.champion(state, key)
@@ -115,19 +115,19 @@ def _finding(state: State, key: str, config: GameConfig, digest: str) -> Finding
         return Finding(None, digest)
     last = items[-1]
     if last.status in OPEN_WORK:
-        return Finding(None, digest if is_silent(state, last) else "")
-    if last.status is not WorkStatus.FAILED or (champion and last.error_class not in ITS_OWN):
+        return Finding(None, digest if is_on_unreachable_node(state, last) else "")
+    if last.status is not WorkStatus.FAILED or (champion and last.error_class not in MODEL_ERROR_CLASSES):
         return Finding("")
     since = changed_at_ms(state, key, config)
     failed = [item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= since]
     if not failed:
         return Finding(None, digest)
     if not champion:
-        return Finding(None, digest if state.now_ms >= again_at_ms(failed) else "")
-    return _compared(state, key, digest, failed, champion)
+        return Finding(None, digest if state.now_ms >= next_retry_ms(failed) else "")
+    return _compare_with_champion(state, key, digest, failed, champion)
 
 
-def _compared(state: State, key: str, digest: str, failed: list[Work], champion: str) -> Finding:
+def _compare_with_champion(state: State, key: str, digest: str, failed: list[Work], champion: str) -> Finding:
     """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""
     items = validations(state, key, champion)[0]
     later = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= failed[0].finished_at_ms]
@@ -140,7 +140,7 @@ def _compared(state: State, key: str, digest: str, failed: list[Work], champion:
             else Finding(None, digest)
         )
     if unfinished := [item for item in later if item.status in OPEN_WORK]:
-        return Finding(None, champion if is_silent(state, unfinished[-1]) else "")
+        return Finding(None, champion if is_on_unreachable_node(state, unfinished[-1]) else "")
     if later or not is_available(state, champion):
         return Finding("")
     return Finding(None, champion)

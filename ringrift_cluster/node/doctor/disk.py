@@ -14,7 +14,7 @@ import psutil
 
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import GIB, Disk
-from executors.storage.disk_errors import trouble_with
+from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 
@@ -39,7 +39,7 @@ NETWORK_TYPES = frozenset(
 MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
 #: A Python environment with only torch installed already has tens of thousands of files.
 MIN_FREE_INODES = 50_000
-MOVE = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
+MOVE_DATA_DIR_FIX = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
 
 
 def check_space(disk: Disk, floor: DiskFloor, place: str) -> DoctorCheck:
@@ -53,7 +53,7 @@ def check_space(disk: Disk, floor: DiskFloor, place: str) -> DoctorCheck:
 
 def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
     """Test file operations in a temporary subdirectory of `directory`, and inspect its mount. This call blocks."""
-    fs_type, options = mount_of(directory)
+    fs_type, options = find_mount(directory)
     place = f"{directory} ({fs_type})" if fs_type else str(directory)
     checks = [*_try_operations(directory, place), *_mount_problems(place, fs_type, options, is_voter=is_voter)]
     with contextlib.suppress(OSError):  # `_try_operations` has already reported an unusable directory.
@@ -65,7 +65,7 @@ def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
     return checks or [DoctorCheck("filesystem", CheckStatus.OK, f"{place} supports syncs, locks, links and SQLite")]
 
 
-def mount_of(directory: Path) -> tuple[str, list[str]]:
+def find_mount(directory: Path) -> tuple[str, list[str]]:
     """Return the type and the options of the mount that holds a directory; both are empty if it is unknown."""
     path = directory.resolve()
     mounts = [mount for mount in psutil.disk_partitions(all=True) if path.is_relative_to(mount.mountpoint)]
@@ -78,12 +78,16 @@ def _mount_problems(place: str, fs_type: str, options: list[str], *, is_voter: b
     # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
     status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
     if fs_type in NETWORK_TYPES:
-        yield DoctorCheck("filesystem", status, f"{place} is a network file system, where SQLite is not safe", MOVE)
+        yield DoctorCheck(
+            "filesystem", status, f"{place} is a network file system, where SQLite is not safe", MOVE_DATA_DIR_FIX
+        )
     if fs_type in MEMORY_TYPES:
-        yield DoctorCheck("filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE)
+        yield DoctorCheck(
+            "filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE_DATA_DIR_FIX
+        )
     if "noexec" in options:
         detail = f"{place} is mounted noexec, so programs and environments of projects cannot run from it"
-        yield DoctorCheck("filesystem", CheckStatus.WARNING, detail, f"remount it with `exec`, or {MOVE}")
+        yield DoctorCheck("filesystem", CheckStatus.WARNING, detail, f"remount it with `exec`, or {MOVE_DATA_DIR_FIX}")
 
 
 def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
@@ -91,7 +95,7 @@ def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
         scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
     except OSError as error:
         detail = f"{place} is not writable: {error.strerror}"
-        yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, str(trouble_with(directory, error)))
+        yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, str(diagnose_error(directory, error)))
         return
     operations = {"sync a file": _sync, "lock a file": _lock, "create a symbolic link": _link, "use SQLite": _sqlite}
     with scratch as name:
@@ -100,7 +104,9 @@ def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
                 operation(Path(name))
             except (OSError, sqlite3.Error) as error:
                 detail = f"cannot {description} in {place}: {error}"
-                yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, f"unless the disk is full, {MOVE}")
+                yield DoctorCheck(
+                    "filesystem", CheckStatus.FAILED, detail, f"unless the disk is full, {MOVE_DATA_DIR_FIX}"
+                )
 
 
 def _sync(scratch: Path) -> None:

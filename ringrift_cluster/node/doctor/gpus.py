@@ -82,7 +82,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     capabilities = {result.capability for _, result in results if result.capability}
     if results and isinstance(probes.driver, LocalDriver):
         capabilities.update(await asyncio.to_thread(_local_capabilities, usable))
-    return [*checks, *_judge(results, facts, sorted(capabilities))]
+    return [*checks, *_evaluate_results(results, facts, sorted(capabilities))]
 
 
 def _label(gpu: Gpu) -> str:
@@ -100,7 +100,7 @@ def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
     return []
 
 
-def _judge(
+def _evaluate_results(
     results: Sequence[tuple[Gpu, TorchResult]], facts: PeerFacts, capabilities: Sequence[Capability]
 ) -> Iterator[DoctorCheck]:
     driver_cuda = _driver_cuda(facts)

@@ -24,7 +24,7 @@ def move(kind: str, to: tuple[int, int], origin: tuple[int, int] | None = None) 
     return Made(type=Made(value=kind), player=1, from_pos=place, to=Made(x=to[0], y=to[1]))
 
 
-def test_stacks_markers_and_ground_are_shown_and_moves_that_nobody_chose_are_not() -> None:
+def test_stacks_markers_and_ground_are_shown_but_automatic_moves_are_not() -> None:
     begin = state("square8", 3, stacks={"1,0": Made(controlling_player=2, stack_height=4)})
     end = state("square8", 3, markers={"0,2": Made(player=1, type="regular")}, collapsed_spaces={"2,2": 2})
     moves = [move("no_line_action", (0, 0)), move("move_stack", (2, 1), (1, 0))]
@@ -35,7 +35,7 @@ def test_stacks_markers_and_ground_are_shown_and_moves_that_nobody_chose_are_not
     ]
 
 
-def test_hexagons_stand_in_the_columns_of_their_first_axis() -> None:
+def test_hex_cells_are_arranged_in_columns_by_their_first_axis() -> None:
     begin = state("hex8", 3, collapsed_spaces={"-1,1,0": 1, "1,0,-1": 2})
     (only,) = show_games.positions(begin, [], None, None)
     assert (only["grid"], only["board"], only["value"]) == ("hex", [" ..", "..B", "A. "], [0.5, 0.5])
@@ -48,15 +48,15 @@ def test_games_are_counted_by_board_and_players(tmp_path: Path) -> None:
         rows = [("a", "square8", 2, 1), ("b", "hex8", 2, 2), ("c", "SQUARE8", 2, None)]
         made.executemany("INSERT INTO games VALUES (?, ?, ?, ?)", rows)
     made.close()
-    assert show_games.line_of(path, 2) == b""
-    assert show_games.chosen_game(path, "square8", 2, 2) == ("c", None)
+    assert show_games.read_game_line(path, 2) == b""
+    assert show_games.find_game(path, "square8", 2, 2) == ("c", None)
     with pytest.raises(SystemExit, match=r"\b3\b"):
-        show_games.chosen_game(path, "square8", 2, 3)
+        show_games.find_game(path, "square8", 2, 3)
 
 
-def test_a_line_that_the_file_lacks_is_named(tmp_path: Path) -> None:
+def test_missing_line_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "games.jsonl"
     path.write_text('\n{"moves": []}\n\n')
-    assert show_games.line_of(path, 1) == b'{"moves": []}\n'
+    assert show_games.read_game_line(path, 1) == b'{"moves": []}\n'
     with pytest.raises(SystemExit, match=r"\b2\b"):
-        show_games.line_of(path, 2)
+        show_games.read_game_line(path, 2)

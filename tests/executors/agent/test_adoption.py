@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from executors.agent.agent import LEAVING
+from executors.agent.agent import SHUTDOWN_REASON
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from executors.process import control as process_control
@@ -40,7 +40,7 @@ async def test_jobs_survive_the_agent_and_are_adopted_by_the_next_one(tmp_path: 
         assert len(one.cluster.jobs_of("w")) == 1
 
 
-async def test_an_end_that_nobody_saw_is_reported_by_the_next_agent(tmp_path: Path) -> None:
+async def test_unobserved_exit_is_reported_by_the_next_agent(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(UNTIL_GO + GAMES)
         await eventually(lambda: one.agent.status().running == 1)
@@ -79,7 +79,7 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.entries()
-        state_db.intend(job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0)
+        state_db.record_start_intent(job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0)
         state_db.handle(job.job, job.fence, entry.process)
         state_db.close()
         await one.again()
@@ -87,7 +87,7 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         await eventually(lambda: not strays_of(tmp_path))
 
 
-async def test_an_agent_of_the_first_release_can_read_what_is_kept_of_a_job(tmp_path: Path) -> None:
+async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> None:
     """A node that is downgraded to the first release must be able to continue its jobs."""
 
     async with node(tmp_path) as one:
@@ -113,7 +113,7 @@ async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
         assert not one.agent.context.state_db.entries()
 
 
-async def test_a_stop_leaves_jobs_for_adoption_and_another_stop_takes_them_along(tmp_path: Path) -> None:
+async def test_agent_shutdown_either_leaves_jobs_running_or_stops_them(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
         await one.agent.stop()
@@ -127,10 +127,10 @@ async def test_a_stop_leaves_jobs_for_adoption_and_another_stop_takes_them_along
         await eventually(lambda: not strays_of(tmp_path))
         assert one.cluster.state.jobs[job.job].actual is Actual.STOPPED
         (peer,) = one.cluster.state.peers.values()
-        assert peer.facts.not_ready == LEAVING, "the item that comes back is not placed here"
+        assert peer.facts.not_ready == SHUTDOWN_REASON, "the item that comes back is not placed here"
 
 
-async def test_a_stop_of_jobs_before_anything_was_adopted_stops_what_an_earlier_process_left(tmp_path: Path) -> None:
+async def test_stopping_jobs_before_adoption_stops_leftover_processes(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         await one.runs(WAIT)
         await one.crash()

@@ -52,7 +52,7 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         refused = one.cluster.refused
         await eventually(lambda: one.cluster.refused > refused + 3)
         end = shim.read_lease(folder, 0.0)
-        assert end == pytest.approx(one.agent.context.heard_s + job.lease_ms / 1000, abs=0.002)
+        assert end == pytest.approx(one.agent.context.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
         assert end < shim.boot_s() + job.lease_ms / 1000
 
 
@@ -70,7 +70,7 @@ for n in range(1, 1000):
         assert one.cluster.state.jobs[job.job].total == {"games": 1000}
 
 
-async def test_a_full_disk_hands_work_back_and_is_told_to_the_cluster(tmp_path: Path) -> None:
+async def test_full_disk_requeues_work_and_is_reported(tmp_path: Path) -> None:
     full = AgentOptions(cpu_slots=2, tick_s=0.1, upkeep_every_s=0.1, disk_floor=DiskFloor(101.0, 2**60))
 
     async with node(tmp_path, options=full) as one:
@@ -94,7 +94,7 @@ async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
         await eventually(lambda: "n1" in one.cluster.state.peers)
 
 
-async def test_a_view_older_than_one_acted_on_changes_nothing(tmp_path: Path) -> None:
+async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         await one.runs(WAIT)
         passes = 0
@@ -119,7 +119,7 @@ class ClockAhead(HostClock):
         return super().boot_s() + self.ahead_s
 
 
-async def test_a_node_that_cannot_read_says_that_it_is_not_ready_and_takes_it_back(tmp_path: Path) -> None:
+async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
         await eventually(lambda: one.agent.context.timing == QUICK)
@@ -140,7 +140,7 @@ async def test_a_node_that_cannot_read_says_that_it_is_not_ready_and_takes_it_ba
         await eventually(lambda: facts().not_ready == "")
 
 
-async def test_grants_on_a_view_older_than_one_acted_on_are_handed_back_after_a_while(tmp_path: Path) -> None:
+async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
         one.cluster.setting("template/t", program(WAIT))
@@ -202,17 +202,17 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
         await asyncio.gather(*busy)
 
 
-async def test_an_attempt_that_the_agent_fails_on_is_reported_and_ends_no_other(
+async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    judge = results.verdict_on
+    judge = results.determine_outcome
 
     def fails(runner: JobRunner) -> Any:
         if runner.job.work == "bad":
             raise RuntimeError("defect-marker")
         return judge(runner)
 
-    monkeypatch.setattr(results, "verdict_on", fails)
+    monkeypatch.setattr(results, "determine_outcome", fails)
 
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
@@ -226,7 +226,7 @@ async def test_an_attempt_that_the_agent_fails_on_is_reported_and_ends_no_other(
         assert (row.error_class, "defect-marker" in row.error) == ("infrastructure", True)
 
 
-async def test_many_attempts_leave_no_task_no_entry_and_no_row_of_theirs_behind(tmp_path: Path) -> None:
+async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
         for number in range(12):
@@ -261,7 +261,7 @@ async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_pat
         assert set(threads) == {threading.current_thread()}
 
 
-async def test_files_are_sent_away_though_the_first_try_finds_no_leader(tmp_path: Path) -> None:
+async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: Path) -> None:
     async with node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
         storage = one.agent.storage
         await eventually(lambda: storage.inventory.listed_at_ms)

@@ -27,5 +27,5 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
         await heartbeat.told()
         worker.cluster.setting("timing", QUICK)
         for _ in range(3):
-            previous_s = context.heard_s
-            await eventually(lambda previous_s=previous_s: context.heard_s > previous_s)
+            previous_s = context.last_heartbeat_s
+            await eventually(lambda previous_s=previous_s: context.last_heartbeat_s > previous_s)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.node_programs import PAUSE_S, NodePrograms
+from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, NodePrograms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
@@ -26,7 +26,7 @@ ABSENT = [
 
 
 @pytest.mark.parametrize(("template", "missing"), ABSENT, ids=[missing for _, missing in ABSENT])
-async def test_what_is_not_on_a_machine_costs_no_attempt_and_keeps_such_work_away(
+async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
     tmp_path: Path, template: Template, missing: str
 ) -> None:
     async with node(tmp_path, options=NEWEST) as one:
@@ -44,7 +44,7 @@ async def test_what_is_not_on_a_machine_costs_no_attempt_and_keeps_such_work_awa
         await eventually(lambda: not one.cluster.state.index.lacking)
 
 
-async def test_work_comes_back_once_its_tree_is_there(tmp_path: Path) -> None:
+async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     tree = tmp_path / "project"
     async with node(tmp_path / "node", options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
@@ -57,12 +57,12 @@ async def test_work_comes_back_once_its_tree_is_there(tmp_path: Path) -> None:
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
-def test_what_cannot_be_seen_is_tried_again_after_pauses_that_double() -> None:
+def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
     programs = NodePrograms()
     programs.failed("v", "its build failed", 0.0)
     programs.failed("v", "duplicate", 1.0)
-    assert programs.told(PAUSE_S - 1) == {"v": "its build failed"}
-    assert not programs.told(PAUSE_S)
-    programs.failed("v", "again", PAUSE_S)
-    assert programs.told(3 * PAUSE_S - 1) == {"v": "again"}
-    assert not programs.told(3 * PAUSE_S)
+    assert programs.told(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}
+    assert not programs.told(INITIAL_RETRY_DELAY_S)
+    programs.failed("v", "again", INITIAL_RETRY_DELAY_S)
+    assert programs.told(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
+    assert not programs.told(3 * INITIAL_RETRY_DELAY_S)

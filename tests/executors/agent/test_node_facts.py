@@ -42,7 +42,7 @@ def test_the_join_carries_the_facts_of_the_machine_and_its_first_gpu_scan(tmp_pa
     run(go)
 
 
-def test_the_load_of_the_machine_is_told_once_all_nodes_can_read_it(tmp_path: Path) -> None:
+def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> None:
     async def go() -> None:
         async with node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
             assert not one.cluster.state.peers["n1"].load
@@ -52,9 +52,7 @@ def test_the_load_of_the_machine_is_told_once_all_nodes_can_read_it(tmp_path: Pa
     run(go)
 
 
-def test_a_core_that_is_kept_free_of_jobs_is_one_of_those_that_a_quota_leaves(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.machine.cgroups.usable_cores", lambda: 2)
     monkeypatch.setattr("executors.machine.host.cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
 
@@ -65,7 +63,7 @@ def test_a_core_that_is_kept_free_of_jobs_is_one_of_those_that_a_quota_leaves(
     run(go)
 
 
-def test_a_file_that_is_forgotten_is_deleted_and_one_that_is_missing_is_said_so(tmp_path: Path) -> None:
+def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> None:
     async def go() -> None:
         async with node(tmp_path, options=EAGER) as one:
             cluster, blobs = one.cluster, one.agent.context.blobs
@@ -94,7 +92,7 @@ def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> No
                 raise OSError("input/output error")
 
             one.agent.logs.sweep = fail
-            one.agent.node._tidied_s = -1e9
+            one.agent.node._last_cleanup_s = -1e9
             await eventually(lambda: tries)
             beats = len(one.cluster.beats)
             await eventually(lambda: len(one.cluster.beats) > beats)
@@ -103,7 +101,7 @@ def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> No
     run(go)
 
 
-def test_new_facts_are_told_with_the_next_beat_and_once(tmp_path: Path) -> None:
+def test_changed_facts_are_sent_once_with_the_next_heartbeat(tmp_path: Path) -> None:
     async def go() -> None:
         gpus = ScriptedGpus()
         async with node(tmp_path, options=EAGER, gpus=gpus) as one:
@@ -150,7 +148,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
     run(go)
 
 
-def test_a_gpu_that_somebody_has_to_look_after_is_drained_until_they_have(tmp_path: Path, driver: Driver) -> None:
+def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
@@ -162,7 +160,7 @@ def test_a_gpu_that_somebody_has_to_look_after_is_drained_until_they_have(tmp_pa
     run(go)
 
 
-def test_a_divided_device_is_drained_in_all_its_parts(tmp_path: Path, driver: Driver) -> None:
+def test_all_instances_of_a_mig_device_are_drained(tmp_path: Path, driver: Driver) -> None:
     divided = ("device uuid=GPU-0 mig=1", "part uuid=MIG-a of=GPU-0 total=10", "part uuid=MIG-b of=GPU-0 total=10")
 
     async def go() -> None:
@@ -174,7 +172,7 @@ def test_a_divided_device_is_drained_in_all_its_parts(tmp_path: Path, driver: Dr
     run(go)
 
 
-def test_strangers_on_a_gpu_and_a_lost_gpu_are_told_to_the_cluster(
+def test_foreign_gpu_processes_and_lost_gpus_are_reported(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("executors.machine.gpu.nvml.MIN_SESSION_S", 0.0)
@@ -223,7 +221,7 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
     run(go)
 
 
-def test_a_gpu_whose_job_ends_during_a_slow_scan_has_no_fault_before_the_next_one_has_looked(
+def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
@@ -246,7 +244,7 @@ def test_a_gpu_whose_job_ends_during_a_slow_scan_has_no_fault_before_the_next_on
     run(go)
 
 
-def test_pages_that_the_kernel_keeps_after_a_job_are_neither_a_fault_nor_a_strangers(
+def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a GH200, the pages stay allocated until another process needs them."""
@@ -299,7 +297,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
     run(go)
 
 
-def test_memory_of_a_running_job_is_no_strangers(tmp_path: Path, driver: Driver) -> None:
+def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
@@ -318,7 +316,7 @@ def test_memory_of_a_running_job_is_no_strangers(tmp_path: Path, driver: Driver)
     run(go)
 
 
-def test_jobs_in_a_container_share_a_gpu_though_the_driver_tells_pids_of_the_machine_outside(
+def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "in_container", lambda: True)
@@ -344,7 +342,7 @@ def test_jobs_in_a_container_share_a_gpu_though_the_driver_tells_pids_of_the_mac
     run(go)
 
 
-def test_memory_of_an_ended_job_in_a_container_is_waited_for_and_then_counted_as_a_strangers(
+def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "in_container", lambda: True)

@@ -29,7 +29,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
-from statemachine.tallies import score_of
+from statemachine.tallies import wins_draws_losses
 from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
 from tests.executors.agents import OPTIONS, Node, node, run
@@ -152,7 +152,7 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
     fleet(go)
 
 
-def test_a_disk_without_room_for_a_version_is_the_machines_fault(fleet: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_insufficient_disk_space_for_a_version_is_a_machine_fault(fleet: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(packed: Path, folder: Path) -> None:
         folder.mkdir(parents=True)
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -168,7 +168,7 @@ def test_a_disk_without_room_for_a_version_is_the_machines_fault(fleet: Any, mon
     fleet(go)
 
 
-def test_a_build_ends_with_its_node_and_is_made_anew_by_the_next_one(fleet: Any, tmp_path: Path) -> None:
+def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         go_on = tmp_path / "go-on"
         one.select(f"test -e {go_on} || sleep 600", *BUILD)
@@ -194,7 +194,7 @@ def test_a_build_ends_with_its_node_and_is_made_anew_by_the_next_one(fleet: Any,
 
 
 @pytest.mark.parametrize(("resource", "limit"), [("time", "60 min"), ("disk", "100 %")])
-def test_a_build_that_takes_too_much_is_ended(
+def test_build_that_exceeds_its_limits_is_terminated(
     fleet: Any, monkeypatch: pytest.MonkeyPatch, resource: str, limit: str
 ) -> None:
     monkeypatch.setattr(project_builds, "RENEW_S", 0.1)
@@ -214,7 +214,7 @@ def test_a_build_that_takes_too_much_is_ended(
     fleet(go)
 
 
-def test_versions_that_no_job_uses_make_room(fleet: Any, tmp_path: Path) -> None:
+def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         one.select(*BUILD)
         one.begin("a")
@@ -239,7 +239,7 @@ def test_versions_that_no_job_uses_make_room(fleet: Any, tmp_path: Path) -> None
     fleet(go)
 
 
-def test_a_host_without_a_node_says_that_projects_do_not_travel_there(fleet: Any) -> None:
+def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
     async def go(one: Fleet) -> None:
         one.one.agent.context.projects = None
         version = one.select(*BUILD)
@@ -277,7 +277,7 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     return players
 
 
-def test_two_versions_meet_in_one_evaluation(fleet: Any, tmp_path: Path) -> None:
+def test_two_versions_play_each_other_in_one_evaluation(fleet: Any, tmp_path: Path) -> None:
     thinks = Path(sticks.program(tmp_path).argv[1]).read_text()
 
     async def go(one: Fleet) -> None:
@@ -286,16 +286,14 @@ def test_two_versions_meet_in_one_evaluation(fleet: Any, tmp_path: Path) -> None
         await one.completed("match")
         (row,) = one.cluster.state.matches.values()
         assert {row.result.a, row.result.b} == {*players.values()}
-        won, _, lost = score_of(row.result.tally)
+        won, _, lost = wins_draws_losses(row.result.tally)
         assert (won, lost) == (4, 0)
 
     fleet(go)
 
 
 @pytest.mark.parametrize("fault", ["fetch", "build"])
-def test_a_version_loses_no_match_because_its_files_do_not_come_but_one_that_cannot_be_built_does(
-    fault: str, fleet: Any
-) -> None:
+def test_version_forfeits_on_a_build_failure_but_not_a_fetch_failure(fault: str, fleet: Any) -> None:
     async def go(one: Fleet) -> None:
         comes = fault == "build"
         old = one.select("echo no such compiler >&2; exit 3")

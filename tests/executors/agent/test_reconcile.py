@@ -180,7 +180,7 @@ def test_a_gpu_shared_by_decision_of_the_cluster_is_no_obstacle() -> None:
     ]
 
 
-def test_a_node_begins_no_more_than_it_may_whatever_waits_there() -> None:
+def test_node_never_starts_more_jobs_than_its_limit() -> None:
     waiting = LocalJob("a.1", 7, "a", Phase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
     desired = [assigned("a.1", 7, "a", started=True), *(assigned(f"w{i}.1", 20 + i, f"w{i}") for i in range(5))]
     assert [a.job for a in plan(desired, [waiting], NOW, Capacity(starts=3))] == ["a.1", "w0.1", "w1.1"]
@@ -193,7 +193,7 @@ def test_no_attempt_of_an_item_begins_while_another_one_waits() -> None:
     assert [a.kind for a in plan([assigned("w.2", 9, "w")], [waiting], NOW, Capacity())] == [ActionKind.FORGET]
 
 
-def test_starts_come_in_the_order_of_their_grants_after_all_endings_and_within_the_caps() -> None:
+def test_starts_follow_stops_in_assignment_order_within_the_limits() -> None:
     desired = [assigned(f"w{i}.1", 20 - i, f"w{i}") for i in range(10)] + [assigned("s.1", 1, "s", run=False)]
     actual = [LocalJob("x.1", 2, "x", Phase.RUNNING), LocalJob("s.1", 1, "s", Phase.RUNNING)]
     actions = plan(desired, actual, NOW, Capacity(processes=5, starts=9))

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from executors.agent.runner.restart_policy import after_restarts
+from executors.agent.runner.restart_policy import with_restart_count
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from statemachine.commands import decode_command
@@ -24,7 +24,7 @@ from tests.executors.memory import QUICK, MemoryCluster, eventually
 from tests.executors.restarting import LATER, SOON, end_wait, place, restarting, starts
 
 
-async def test_an_agent_that_is_started_anew_goes_on_waiting_and_does_not_forget_what_was_used_up(
+async def test_restarted_agent_keeps_the_restart_delay_and_count(
     tmp_path: Path,
 ) -> None:
     async with node(tmp_path) as one:
@@ -40,13 +40,13 @@ async def test_an_agent_that_is_started_anew_goes_on_waiting_and_does_not_forget
         await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert len(starts(tmp_path)) == 3
         row = one.cluster.state.jobs["w.1"]
-        assert after_restarts(2, "") in row.error
+        assert with_restart_count(2, "") in row.error
         assert "start 3 was in vain" in row.error
         announced = [c.count for c in one.cluster.commands if isinstance(c, RestartJob)]
         assert announced == [1, 2]
 
 
-async def test_a_wait_that_ends_after_the_agent_was_started_anew_still_knows_the_failure(tmp_path: Path) -> None:
+async def test_original_failure_survives_an_agent_restart(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
@@ -59,7 +59,7 @@ async def test_a_wait_that_ends_after_the_agent_was_started_anew_still_knows_the
         assert "start 1 was in vain" in one.cluster.state.jobs[job.job].error
 
 
-async def test_a_restart_that_died_with_its_agent_before_its_shim_was_there_has_its_turn_once_more(
+async def test_restart_interrupted_before_the_shim_started_is_repeated(
     tmp_path: Path,
 ) -> None:
     async with node(tmp_path) as one:
@@ -69,7 +69,7 @@ async def test_a_restart_that_died_with_its_agent_before_its_shim_was_there_has_
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.entries()
         folder = tmp_path / "jobs" / f"w.1-{job.fence}.1"
-        state_db.intend(job.job, job.fence, entry.assignment, str(folder), host.boot_id(), 1.0)
+        state_db.record_start_intent(job.job, job.fence, entry.assignment, str(folder), host.boot_id(), 1.0)
         (intended,) = state_db.entries()
         assert intended.started_at_s == entry.started_at_s
         state_db.close()
@@ -88,7 +88,7 @@ if not os.listdir("checkpoint"):
 """
 
 
-async def test_a_failure_while_no_agent_was_there_is_followed_by_a_restart_of_the_next_one(tmp_path: Path) -> None:
+async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(FAILS_UNSEEN + GAMES, restart=SOON))
         one.cluster.add("w", "t")
@@ -136,7 +136,7 @@ asyncio.run(main())
 """
 
 
-async def test_a_node_process_that_is_killed_while_a_restart_waits_is_followed_by_one_that_makes_it(
+async def test_pending_restart_survives_a_killed_node_process(
     tmp_path: Path,
 ) -> None:
     root = Path(__file__).parents[3]
@@ -167,7 +167,7 @@ async def test_a_node_process_that_is_killed_while_a_restart_waits_is_followed_b
     await asyncio.gather(one.task, return_exceptions=True)
 
 
-def test_a_ledger_of_an_earlier_release_learns_the_new_columns(tmp_path: Path) -> None:
+def test_state_db_of_an_earlier_release_gets_the_new_columns(tmp_path: Path) -> None:
     path = tmp_path / "ledger.sqlite"
     old = sqlite3.connect(path)
     old.execute(

@@ -54,7 +54,7 @@ def owner(one: Site) -> int:
     return (shim.read_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
 
 
-async def test_a_gateway_that_the_cluster_does_not_hear_takes_no_host_back(
+async def test_disconnected_gateway_does_not_reclaim_a_host(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
@@ -92,7 +92,7 @@ def replace_gateway(host: settings.Host, gateway: str) -> settings.Host:
     return settings.Host(**{**{f: getattr(host, f) for f in host.__struct_fields__}, "gateway": gateway})
 
 
-async def test_a_host_that_was_started_anew_has_nothing_of_before(server: Sshd, tmp_path: Path) -> None:
+async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", program(WAIT))
         await one.says(job.job, "up")
@@ -105,9 +105,7 @@ async def test_a_host_that_was_started_anew_has_nothing_of_before(server: Sshd, 
         assert not one.living()
 
 
-async def test_a_host_that_is_not_enabled_any_more_says_goodbye_with_its_jobs_stopped(
-    server: Sshd, tmp_path: Path
-) -> None:
+async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", program(KEEPS_A_PART))
         await one.says(job.job, "up")
@@ -121,7 +119,7 @@ async def test_a_host_that_is_not_enabled_any_more_says_goodbye_with_its_jobs_st
         await eventually(lambda: not one.cluster.state.peers["h1"].left)
 
 
-async def test_no_goodbye_is_said_for_a_host_whose_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
+async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", program(STUBBORN))
         await one.says(job.job, "up")

@@ -12,8 +12,8 @@ from executors.process.control import ProcessIdentity
 
 def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
-    state_db.intend("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
-    state_db.intend("b.1", 6, b"other", "/j/b", "boot", 13.5)
+    state_db.record_start_intent("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
+    state_db.record_start_intent("b.1", 6, b"other", "/j/b", "boot", 13.5)
     state_db.handle("a.1", 5, ProcessIdentity("boot", 99, 1234))
     state_db.stopping("a.1", 5, "timeout")
     again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.
@@ -36,19 +36,19 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
 def test_the_index_acted_on_never_goes_back(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
     assert state_db.index == 0
-    state_db.acted_on(40)
-    state_db.acted_on(30)
+    state_db.record_index(40)
+    state_db.record_index(30)
     assert state_db.index == 40
     state_db.close()
 
 
-def test_the_index_begins_anew_in_another_cluster(tmp_path: Path) -> None:
+def test_index_is_reset_in_another_cluster(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
-    state_db.belong_to("one")
-    state_db.acted_on(40)
-    state_db.belong_to("one")
+    state_db.set_cluster("one")
+    state_db.record_index(40)
+    state_db.set_cluster("one")
     assert state_db.index == 40
-    state_db.belong_to("two")
+    state_db.set_cluster("two")
     assert state_db.index == 0
     state_db.close()
 
@@ -60,7 +60,7 @@ def test_an_incarnation_is_larger_than_the_last_one_also_when_the_clock_went_bac
     state_db.close()
 
 
-def test_a_ledger_of_another_schema_is_left_alone(tmp_path: Path) -> None:
+def test_database_with_another_schema_is_left_unchanged(tmp_path: Path) -> None:
     StateDb(tmp_path / "l").close()
     db = sqlite3.connect(tmp_path / "l")
     db.execute("update meta set value = 99 where name = 'schema'")
@@ -70,7 +70,7 @@ def test_a_ledger_of_another_schema_is_left_alone(tmp_path: Path) -> None:
         StateDb(tmp_path / "l")
 
 
-def test_a_file_that_is_no_ledger_is_named(tmp_path: Path) -> None:
+def test_file_that_is_not_a_state_db_is_reported(tmp_path: Path) -> None:
     (tmp_path / "l").write_bytes(b"this is no database, it is a text of some length" * 100)
     with pytest.raises(StateDbError, match=re.escape(str(tmp_path / "l"))):
         StateDb(tmp_path / "l")

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from executors.agent import version_match
-from executors.agent.version_match import NotPlayed, Side, Stopped, opening, play_out, result_of, seatings
+from executors.agent.version_match import MatchError, Side, Stopped, build_match_result, opening, play_out, seatings
 from executors.engines.protocol import Turn
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from statemachine.settings.templates import Template
@@ -46,7 +46,7 @@ def test_the_version_that_plays_better_wins_from_both_seats(tmp_path: Path) -> N
 
 def test_the_side_that_cannot_play_is_named(tmp_path: Path) -> None:
     broken = Template(argv=("python3", "-c", "raise SystemExit('no such net')"))
-    with pytest.raises(NotPlayed, match=CANNOT_PLAY.format("b") + ".*no such net"):
+    with pytest.raises(MatchError, match=CANNOT_PLAY.format("b") + ".*no such net"):
         run(tmp_path, sticks.program(tmp_path), broken)
 
 
@@ -54,7 +54,7 @@ def test_a_version_that_refuses_the_moves_of_the_other_cannot_play(tmp_path: Pat
     program = sticks.program(tmp_path)
     path = Path(program.argv[1])
     (tmp_path / "other.py").write_text(path.read_text().replace('{"1", "2", "3"}', '{"1"}'))
-    with pytest.raises(NotPlayed, match=CANNOT_PLAY.format("b") + ".*take 1 to 3"):
+    with pytest.raises(MatchError, match=CANNOT_PLAY.format("b") + ".*take 1 to 3"):
         run(tmp_path, program, Template(argv=(program.argv[0], str(tmp_path / "other.py"), "{model}")))
 
 
@@ -71,7 +71,7 @@ def test_what_was_played_before_a_match_was_stopped_counts(tmp_path: Path, monke
     found = run(tmp_path, sticks.program(tmp_path), sticks.program(tmp_path))
     assert (found["stopped"], found["counts"]) == (True, {"games": 2, "groups": 1})
     left[0] = 1
-    with pytest.raises(NotPlayed) as refused:
+    with pytest.raises(MatchError) as refused:
         run(tmp_path, sticks.program(tmp_path), sticks.program(tmp_path))
     assert not any(CANNOT_PLAY.format(side) in str(refused.value) for side in "ab"), "neither player is blamed"
 
@@ -83,7 +83,7 @@ def test_a_program_that_does_not_tell_the_result_for_each_player_cannot_play(val
     result = 'answer["value"] = [float(player == 2), float(player == 1)]'
     assert result in path.read_text()
     path.write_text(path.read_text().replace(result, f'answer["value"] = {value}' if value else "pass"))
-    with pytest.raises(NotPlayed, match=CANNOT_PLAY.format("[ab]") + ".*value"):
+    with pytest.raises(MatchError, match=CANNOT_PLAY.format("[ab]") + ".*value"):
         run(tmp_path, program, program)
 
 
@@ -113,7 +113,7 @@ def test_each_move_is_asked_once_of_the_side_whose_turn_it_is(players: int) -> N
 def test_all_openings_of_a_match_are_different_until_there_are_no_more() -> None:
     dealt: set[tuple[str, ...]] = set()
     ask, random = count_to(8, 2, []), Random(1)
-    with pytest.raises(NotPlayed) as exhausted:
+    with pytest.raises(MatchError) as exhausted:
         while True:
             opening(ask, random, dealt)
     assert len(dealt) > 10
@@ -121,7 +121,7 @@ def test_all_openings_of_a_match_are_different_until_there_are_no_more() -> None
 
 
 def test_groups_are_counted_as_evaluations_count_them() -> None:
-    assert result_of([["a", "b", "a", "", "b", "b"]], seatings(3)) == {
+    assert build_match_result([["a", "b", "a", "", "b", "b"]], seatings(3)) == {
         "counts": {"games": 6, "groups": 1},
         "tally": [
             {"seats_a": 1, "seats_b": 2, "wins_a": 2, "wins_b": 1, "draws": 0},

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.engines.heuristic_weights import MOST, decode, encode, known
-from executors.engines.modes import weighing
+from executors.engines.heuristic_weights import MAX_ABS_WEIGHT, decode, encode, search_space
+from executors.engines.modes import weight_arguments
 
 SELFPLAY = ("{python}", "-m", "executors.workloads.selfplay")
 
 
-@given(st.dictionaries(st.text(max_size=20), st.floats(-MOST, MOST), max_size=8))
+@given(st.dictionaries(st.text(max_size=20), st.floats(-MAX_ABS_WEIGHT, MAX_ABS_WEIGHT), max_size=8))
 def test_weights_are_read_as_they_were_written(weights: dict[str, float]) -> None:
     assert decode(encode({name: repr(value) for name, value in weights.items()})) == weights
 
@@ -41,12 +41,12 @@ def test_anything_else_is_refused_with_one_error(text: bytes | str) -> None:
 def test_a_known_program_is_given_weights_where_it_plays_with_them(
     argv: tuple[str, ...], params: dict[str, str], given_them: bool
 ) -> None:
-    assert bool(weighing(argv, params)) is given_them
+    assert bool(weight_arguments(argv, params)) is given_them
 
 
 def test_the_weights_of_known_programs_begin_where_their_heuristic_is() -> None:
     for program in ("executors.workloads.evaluation", "{adapters}/compare_models.py"):
-        space = known(("python", program))
+        space = search_space(("python", program))
         assert len(space) >= 3
         assert all(float(one.low) <= float(one.start) < float(one.high) for one in space)
-    assert known(("python", "match.py")) == ()
+    assert search_space(("python", "match.py")) == ()

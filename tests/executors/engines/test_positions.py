@@ -35,7 +35,7 @@ def test_lines_of_text_stay_as_they_are() -> None:
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_what_is_no_game_says_why(printed: bytes, why: str | None) -> None:
+def test_invalid_game_is_rejected_with_a_reason(printed: bytes, why: str | None) -> None:
     with pytest.raises(NoPositions, match=why):
         positions.read(printed)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from executors.game_records.duplicates import MOVES, games_of, played_before
+from executors.game_records.duplicates import MOVES, duplicate_games_error, game_digests
 from executors.process.shim_client import ExitRecord
 from executors.results.collect import NoResult, collect_result
 from executors.results.outcome import decode_result
@@ -28,7 +28,7 @@ def lines(path: Path, *games: int, day: int = 1) -> None:
 def test_equal_moves_are_equal_games_whatever_their_ids_and_times(tmp_path: Path) -> None:
     lines(tmp_path / "a", 1, 2)
     lines(tmp_path / "b", 1, 3, day=2)
-    ours, theirs = (list(games_of(tmp_path / name, "moves")) for name in "ab")
+    ours, theirs = (list(game_digests(tmp_path / name, "moves")) for name in "ab")
     assert (ours[0] == theirs[0], ours[1] == theirs[1]) == (True, False)
 
 
@@ -37,7 +37,7 @@ def test_the_moves_of_a_database_are_rows_of_their_game(tmp_path: Path) -> None:
         database.execute("CREATE TABLE moves (game, move)")
         for game, move in (("x", '{"to": 1}'), ("y", '{"to": 1}'), ("x", "b2"), ("y", "b2"), ("z", None)):
             database.execute("INSERT INTO moves VALUES (?, ?)", (game, move))
-    x, y, z = games_of(tmp_path / "g.db", "moves:game:move")
+    x, y, z = game_digests(tmp_path / "g.db", "moves:game:move")
     assert x == y != z
 
 
@@ -55,14 +55,14 @@ def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
         collect_result(tmp_path, wrong, ENDED, "", bytes)
 
 
-def test_an_item_that_played_the_games_of_another_names_what_made_no_difference() -> None:
+def test_item_with_duplicate_games_names_the_settings_without_effect() -> None:
     cluster = given(
         claimable("s1", params={"seed": "1", "engine": "x"}), claimed("c"), completed("s1", metrics={MOVES: "f"})
     )
     cluster.do(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
     second, other = cluster.state.work["s2"], cluster.state.work["s3"]
-    explanation = played_before(cluster.state, second, "f")
+    explanation = duplicate_games_error(cluster.state, second, "f")
     assert [name for name in ("s1", "seed", "engine") if name in explanation] == ["s1", "seed"]
-    assert played_before(cluster.state, second, "e") == ""
-    assert played_before(cluster.state, other, "f") == ""
+    assert duplicate_games_error(cluster.state, second, "e") == ""
+    assert duplicate_games_error(cluster.state, other, "f") == ""
     assert cluster.state.work["s1"].spec.config == CONFIG

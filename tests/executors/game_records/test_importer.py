@@ -11,7 +11,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.game_records.importer import BROKEN, COPIES, EMPTY, OTHER, GameFile, NoGames, Unknown, read, shared
+from executors.game_records.importer import (
+    SKIP_DUPLICATE,
+    SKIP_NO_MOVES,
+    SKIP_OTHER_CONFIG,
+    SKIP_UNREADABLE,
+    GameFile,
+    NoGames,
+    UnknownFormat,
+    distribute_game_count,
+    read,
+)
 from executors.workloads import shards
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
@@ -54,7 +64,10 @@ def test_lines_that_are_no_games_of_the_config_are_left_out_and_counted_by_reaso
     lines = [game(1, 2), game(1, 2, game_id="h"), game(3, board="hex8"), game(), '{"moves": [1', "[]", "", game(4)]
     path.write_text("\n".join(lines))
     found = look(path)
-    assert (found.games, found.left_out) == (2, {COPIES: 1, OTHER: 1, EMPTY: 1, BROKEN: 2})
+    assert (found.games, found.left_out) == (
+        2,
+        {SKIP_DUPLICATE: 1, SKIP_OTHER_CONFIG: 1, SKIP_NO_MOVES: 1, SKIP_UNREADABLE: 2},
+    )
     assert found.path.read_text() == f"{lines[0]}\n{lines[-1]}\n"
 
 
@@ -82,12 +95,12 @@ def test_a_database_counts_the_games_of_the_config_that_were_not_found_before(fo
     database(other, ("square8", ["2"]), ("square8", ["4"])).close()
     before = one.read_bytes()
     found = look(one, seen=seen)
-    assert (found.path, found.games, found.left_out) == (one, 2, {OTHER: 1, EMPTY: 1})
-    assert look(other, seen=seen) == GameFile(other, 1, {COPIES: 1})
+    assert (found.path, found.games, found.left_out) == (one, 2, {SKIP_OTHER_CONFIG: 1, SKIP_NO_MOVES: 1})
+    assert look(other, seen=seen) == GameFile(other, 1, {SKIP_DUPLICATE: 1})
     assert one.read_bytes() == before
 
 
-def test_games_that_a_database_has_in_its_log_are_taken_without_a_change_to_it(folder: Path) -> None:
+def test_games_in_the_sqlite_wal_are_imported_without_changing_the_source(folder: Path) -> None:
     path = folder / "live.db"
     writer = database(path, ("square8", ["1"]), wal=True)
     before = path.read_bytes()
@@ -116,7 +129,7 @@ def test_a_file_of_the_built_in_programs_is_read_without_a_rule(folder: Path) ->
     none = np.zeros((5, 1))
     shards.write(path, "tictactoe_2p", shards.Positions(none, none, none, none, number, number, number))
     assert look(path, config="tictactoe_2p") == GameFile(path, 3, {})
-    assert look(path) == GameFile(path, 0, {OTHER: 3})
+    assert look(path) == GameFile(path, 0, {SKIP_OTHER_CONFIG: 3})
 
 
 @pytest.mark.parametrize(
@@ -124,8 +137,8 @@ def test_a_file_of_the_built_in_programs_is_read_without_a_rule(folder: Path) ->
     [
         (b"", NoGames),
         (b" \n", NoGames),
-        (b"\x80\x04\x00\x95", Unknown),
-        (b"PK\x03\x04 torn", Unknown),
+        (b"\x80\x04\x00\x95", UnknownFormat),
+        (b"PK\x03\x04 torn", UnknownFormat),
         (b"SQLite format 3\0" + b"x" * 200, NoGames),
     ],
 )
@@ -139,7 +152,7 @@ def test_a_file_without_games_differs_from_one_of_an_unknown_format(
     assert raised.type is kind
 
 
-def test_what_is_no_file_is_refused(folder: Path) -> None:
+def test_path_that_is_not_a_file_is_rejected(folder: Path) -> None:
     for path in (folder, folder / "none"):
         with pytest.raises(NoGames, match="directory"):
             look(path)
@@ -154,7 +167,7 @@ def test_files_without_a_count_share_what_the_item_played(games: int, files: lis
         Output(str(n), digest_of(str(n)), size, kind, {} if count is None else {"games": count})
         for n, (kind, size, count) in enumerate(files)
     ]
-    found = shared(games, made)
+    found = distribute_game_count(games, made)
     own = sum(one.counts.get("games", 0) for one in made if one.kind == "games")
     counted = sum(one.counts.get("games", 0) for one in found if one.kind == "games")
     shares = [one for one in made if one.kind == "games" and not one.counts and one.size_bytes]

@@ -20,7 +20,7 @@ from executors.jobs.checkpoint_snapshot import SNAPSHOT, take_snapshot
 @pytest.fixture
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The checkpoint directory of the job in `tmp_path`, with one old file."""
-    monkeypatch.setattr(checkpoint_snapshot, "QUIET_S", 0)
+    monkeypatch.setattr(checkpoint_snapshot, "QUIET_PERIOD_S", 0)
     path = tmp_path / "shared"
     (path / "step1").mkdir(parents=True)
     (path / "step1/net.pt").write_text("weights")

@@ -22,7 +22,7 @@ def test_an_error_begins_with_the_cause_and_holds_the_end_of_the_traceback() -> 
     assert summarize(HOW, " \n") == HOW
 
 
-def test_of_long_words_the_beginning_is_left_out() -> None:
+def test_long_output_is_truncated_at_the_start() -> None:
     said = "\n".join([*(f"{n} {'x' * 400}" for n in range(30)), "ValueError: it is too large"])
     quoted = summarize(HOW, said)
     assert quoted.startswith(f"{HOW}: ValueError: it is too large\n")

@@ -27,7 +27,7 @@ def write(folder: JobDir, text: str) -> None:
         file.write(text)
 
 
-def test_progress_is_the_newest_whole_line_and_is_told_once(folder: JobDir) -> None:
+def test_progress_is_the_newest_complete_line_and_is_reported_once(folder: JobDir) -> None:
     assert folder.progress() is None
     write(folder, '{"counts": {"games": 1}}\n{"counts": {"games": 2}, "total": {"games": 9}}\n{"counts": {"ga')
     assert folder.progress() == Progress({"games": 2}, {"games": 9})
@@ -56,9 +56,7 @@ def test_progress_is_read_as_programs_write_it(folder: JobDir) -> None:
         ("step 3", "JSON"),
     ],
 )
-def test_lines_of_progress_that_cannot_be_used_are_a_sign_of_life_and_named_once(
-    folder: JobDir, line: str, cause: str
-) -> None:
+def test_invalid_progress_lines_count_as_activity_and_are_reported_once(folder: JobDir, line: str, cause: str) -> None:
     (folder.path / "order.json").touch()
     for length in (1, 2):
         write(folder, line + "\n")
@@ -82,7 +80,7 @@ def test_progress_of_any_length_is_read_from_its_end(folder: JobDir) -> None:
     assert folder.progress() == Progress({"games": 7})
 
 
-def test_progress_that_is_begun_anew_is_read_from_its_start(folder: JobDir) -> None:
+def test_recreated_progress_file_is_read_from_the_start(folder: JobDir) -> None:
     write(folder, '{"counts": {"games": 100}}\n')
     folder.progress()
     (folder.path / "progress.jsonl").write_text('{"counts": {"games": 1}}\n')
@@ -115,7 +113,7 @@ def test_ids_become_single_path_components() -> None:
     assert file_name("a/b:c@d+e.f-1") == "a%2Fb:c@d+e.f-1"
 
 
-def test_a_checkpoint_that_nobody_writes_to_goes_unless_its_item_runs(tmp_path: Path) -> None:
+def test_stale_checkpoint_is_deleted_unless_its_item_is_running(tmp_path: Path) -> None:
     for name in ("old", "running", "written"):
         (tmp_path / "checkpoints" / name).mkdir(parents=True)
     (tmp_path / "checkpoints" / "written" / "state").write_text("x")

@@ -73,7 +73,7 @@ def test_old_folders_go_first_and_kept_ones_stay(tmp_path: Path) -> None:
     assert live.exists()
 
 
-def test_of_a_log_that_was_halved_while_nobody_read_it_the_end_is_shown_again_and_not_all_of_it(tmp_path: Path) -> None:
+def test_log_truncated_while_unread_repeats_only_its_tail(tmp_path: Path) -> None:
     folder(tmp_path, "a.1-3", "x" * (REPEAT_BYTES + 10) + "end\n", ended_s=1.0)
 
     async def rest(offset: int) -> bytes:
@@ -83,7 +83,7 @@ def test_of_a_log_that_was_halved_while_nobody_read_it_the_end_is_shown_again_an
     assert asyncio.run(rest(10 * REPEAT_BYTES)) == b"x" * (REPEAT_BYTES - 4) + b"end\n"
 
 
-def test_last_words_have_no_colours_and_a_bar_is_one_line(tmp_path: Path) -> None:
+def test_final_output_has_no_colors_and_one_line_per_progress_bar(tmp_path: Path) -> None:
     path = folder(tmp_path, "a.1-3")
     bar = "".join(f"\r\x1b[32m{n}%\x1b[0m |###" for n in range(100))
     (path / "stderr.log").write_bytes(f"begun\r\n{bar}\n\x1b]0;title\x07\x1b[1;31mKeyError\x1b[0m: \0'x'\n".encode())

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import regex
 
-from executors.jobs.output_patterns import MAX_LINE_CHARS, matches, newest, search, slow
+from executors.jobs.output_patterns import MAX_LINE_CHARS, last_match, matches, search, slow_pattern_errors
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 
@@ -23,8 +23,8 @@ SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
     ],
 )
 def test_a_pattern_that_takes_too_long_is_refused(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("executors.jobs.output_patterns.LINE_S", 0.05)
-    (wrong,) = slow(Template(argv=("p",), progress=pattern))
+    monkeypatch.setattr("executors.jobs.output_patterns.LINE_TIMEOUT_S", 0.05)
+    (wrong,) = slow_pattern_errors(Template(argv=("p",), progress=pattern))
     assert "progress" in wrong
     assert "[^0-9]*" in wrong
 
@@ -44,17 +44,17 @@ def test_other_threads_run_while_a_slow_pattern_is_matched_and_its_time_is_limit
     assert len(turns) > 10
 
 
-def test_usual_patterns_are_taken() -> None:
+def test_common_patterns_are_accepted() -> None:
     for path in sorted(SHIPPED.glob("*.json")):
         template = msgspec_template(path)
-        assert slow(template) == [], path.name
+        assert slow_pattern_errors(template) == [], path.name
     usual = Template(
         argv=("p",),
         progress=r"(?P<games>\d+) of (?P<games_total>\d+) games",
         summary=r"^DONE: games=(?P<games>\d+)[^0-9]*loss=(?P<loss>\S+)",
         transient="(?i)busy|try again",
     )
-    assert slow(usual) == []
+    assert slow_pattern_errors(usual) == []
 
 
 def msgspec_template(path: Path) -> Template:
@@ -65,16 +65,16 @@ def msgspec_template(path: Path) -> Template:
 
 def test_the_newest_line_is_found_in_its_first_characters_only() -> None:
     pattern = regex.compile(r"n=(?P<n>\d)")
-    found = newest(pattern, ["n=1", "n=2 and more", "nothing", " " * MAX_LINE_CHARS + "n=3"], 10)
+    found = last_match(pattern, ["n=1", "n=2 and more", "nothing", " " * MAX_LINE_CHARS + "n=3"], 10)
     assert found is not None
     assert found["n"] == "2"
 
 
-def test_lines_that_do_not_fit_are_looked_at_for_a_while_and_no_longer() -> None:
-    assert newest(regex.compile("a"), ["a", "b", "b"], -1.0) is None
-    assert newest(regex.compile("a"), ["a", "b", "b"], 10.0) is not None
+def test_scan_of_nonmatching_lines_is_bounded() -> None:
+    assert last_match(regex.compile("a"), ["a", "b", "b"], -1.0) is None
+    assert last_match(regex.compile("a"), ["a", "b", "b"], 10.0) is not None
 
 
-def test_a_text_fits_by_one_of_its_lines() -> None:
+def test_text_matches_if_any_line_matches() -> None:
     assert matches("^busy$", "hello\nbusy\n")
     assert not matches("hello.busy", "hello\nbusy\n")

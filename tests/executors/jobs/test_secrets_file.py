@@ -48,7 +48,7 @@ def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, text: str, e
     ],
     ids=lambda value: value[:20],
 )
-def test_what_cannot_be_meant_is_refused_without_a_word_of_it(tmp_path: Path, text: str, words: str) -> None:
+def test_invalid_secrets_file_is_rejected_without_quoting_it(tmp_path: Path, text: str, words: str) -> None:
     path = tmp_path / "programs.env"
     path.touch(mode=0o600)
     path.write_text(text)

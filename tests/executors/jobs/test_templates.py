@@ -11,10 +11,10 @@ from executors.jobs.templates import (
     TemplateError,
     list_file,
     list_prefixes,
-    missing,
+    missing_placeholders,
     parameters,
     render,
-    seed_of,
+    seed_for_work,
     validate,
 )
 from statemachine.commands.work import AddWork
@@ -49,12 +49,12 @@ def job(gpus: tuple[str, ...] = (), needs: Needs | None = None) -> Job:
         ("{inputs:data}", "/j/inputs-data.txt"),
         ("{job}/{work}/{config}/{fence}", "w1.2/w1/square8_2p/5"),
         ("{job_dir} {out} {checkpoint} {python}", "/j /j/out /j/checkpoint /usr/bin/python"),
-        ("{seed}", str(seed_of("w1"))),
+        ("{seed}", str(seed_for_work("w1"))),
         ("{gpus}", "GPU-1,GPU-2"),
         ('{{"a": {games}}}', '{"a": 50}'),
     ],
 )
-def test_a_place_is_filled_by_parameter_then_input_then_built_in(text: str, filled: str) -> None:
+def test_placeholder_precedence_is_parameter_then_input_then_built_in(text: str, filled: str) -> None:
     rendered = render(Template(argv=("p", text)), WORK, job(("GPU-1", "GPU-2")), PATHS, {})
     assert rendered.argv == ("p", filled)
 
@@ -69,7 +69,7 @@ def test_a_place_is_filled_by_parameter_then_input_then_built_in(text: str, fill
         ("{}", ["{}"]),
     ],
 )
-def test_a_place_that_cannot_be_filled_is_named(text: str, words: list[str]) -> None:
+def test_unresolved_placeholder_is_reported(text: str, words: list[str]) -> None:
     with pytest.raises(TemplateError) as error:
         render(Template(argv=("p", text)), WORK, job(), PATHS, {})
     assert all(word in str(error.value) for word in words), error.value
@@ -82,7 +82,7 @@ def test_an_error_names_a_variable_and_not_its_text(text: str) -> None:
     assert "s3cret" not in str(error.value)
 
 
-def test_the_environment_is_the_contract_over_the_template_over_what_is_inherited() -> None:
+def test_environment_precedence_is_contract_then_template_then_inherited() -> None:
     template = Template(
         argv=("p",), env={"A": "{games}", "OMP_NUM_THREADS": "3", "CUDA_VISIBLE_DEVICES": "all", "RINGRIFT_JOB_ID": "x"}
     )
@@ -114,9 +114,9 @@ def test_the_working_directory_is_the_job_folder_unless_the_template_says_otherw
 
 
 def test_the_seed_belongs_to_the_item_and_not_to_the_attempt() -> None:
-    assert seed_of("w1") == seed_of("w1")
-    assert seed_of("w1") != seed_of("w2")
-    assert 0 <= seed_of("w1") < 2**31
+    assert seed_for_work("w1") == seed_for_work("w1")
+    assert seed_for_work("w1") != seed_for_work("w2")
+    assert 0 <= seed_for_work("w1") < 2**31
 
 
 def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
@@ -174,7 +174,7 @@ def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
     assert "cwd" in problem
 
 
-def test_an_input_has_the_ending_that_a_program_insists_on() -> None:
+def test_input_gets_the_file_extension_that_the_program_requires() -> None:
     template = Template(argv=("p", "{each:a:.pth}", "{b:.pth}"))
     files = {"a": Path("/store/12")}
     assert templates.input_files(template, files) == {"a": Path("/store/12"), "a.pth": Path("/store/12")}
@@ -195,7 +195,7 @@ def test_an_input_has_the_ending_that_a_program_insists_on() -> None:
 def test_an_item_lacks_something_exactly_when_its_template_cannot_be_filled_in(text, config, private):
     template = Template(argv=("p", text), defaults={"usual": "1"}, private=private, tree="/tree" if private else "")
     work = AddWork("w1", "selfplay", config=config, params={"games": "50"})
-    lacks = missing(template, work, PATHS.inputs)
+    lacks = missing_placeholders(template, work, PATHS.inputs)
     with pytest.raises(TemplateError, match=rf"\{{{lacks[0]}") if lacks else nullcontext():
         render(template, work, job(), PATHS, {})
 

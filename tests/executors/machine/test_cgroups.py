@@ -48,7 +48,7 @@ def test_less_than_a_core_is_one_slot(groups: Path) -> None:
     assert seen() == (1, 256)
 
 
-def test_the_narrowest_of_the_groups_above_counts(groups: Path) -> None:
+def test_tightest_limit_of_the_ancestor_cgroups_applies(groups: Path) -> None:
     have(
         groups,
         "0::/pod/box",
@@ -60,7 +60,7 @@ def test_the_narrowest_of_the_groups_above_counts(groups: Path) -> None:
     assert seen() == (4, 4)
 
 
-def test_a_group_whose_path_is_that_of_the_machine_outside_is_read_at_the_root(groups: Path) -> None:
+def test_cgroup_with_a_host_path_is_read_at_the_root(groups: Path) -> None:
     have(groups, "0::/docker/3f2a", cpu_dot_max="200000 100000")
     assert seen() == (2, 256)
 

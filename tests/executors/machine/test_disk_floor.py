@@ -18,7 +18,7 @@ from executors.machine.host import GIB
         (0, 0, True),
     ],
 )
-def test_a_disk_is_low_when_both_the_share_and_the_size_say_so(free: int, total: int, low: bool) -> None:
+def test_disk_is_low_only_below_both_the_percentage_and_the_size(free: int, total: int, low: bool) -> None:
     assert bool(DiskFloor().shortage(free, total)) is low
 
 

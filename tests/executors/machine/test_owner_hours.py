@@ -66,7 +66,7 @@ INVALID_HOURS = {
 
 
 @pytest.mark.parametrize(("text", "part"), INVALID_HOURS.items())
-def test_what_is_not_clear_is_refused(text: str, part: str | None) -> None:
+def test_invalid_or_ambiguous_hours_are_rejected(text: str, part: str | None) -> None:
     with pytest.raises(ValueError, match=part):
         OwnerHours(text)
 

@@ -102,7 +102,7 @@ def test_a_command_that_exits_with_0_is_a_notice(command: str, said: str) -> Non
         (200, "[]\n", ""),
     ],
 )
-def test_a_url_that_answers_with_something_else_than_a_no_is_a_notice(status: int, text: str, said: str) -> None:
+def test_any_nonnegative_url_response_is_a_notice(status: int, text: str, said: str) -> None:
     with metadata(status, text) as (url, flavors):
         found = asyncio.run(PreemptionNotice(url=url).poll())
     assert said in found if said else found == ""
@@ -142,7 +142,7 @@ def test_of_azures_events_only_the_end_of_this_machine_is_a_notice(
     assert said in found if said else found == ""
 
 
-def test_a_notice_tells_how_long_the_machine_is_there_where_its_provider_does() -> None:
+def test_notice_includes_the_time_left_if_the_provider_gives_it() -> None:
     async def left(notice: PreemptionNotice) -> float | None:
         assert await notice.poll()
         return notice.left_s
@@ -158,7 +158,7 @@ def test_a_notice_tells_how_long_the_machine_is_there_where_its_provider_does() 
         assert asyncio.run(left(PreemptionNotice(command=f"echo '{text}'"))) is None
 
 
-def test_time_left_is_counted_from_the_first_look_where_the_provider_does_not_say_it(tmp_path: Path) -> None:
+def test_time_left_counts_from_first_detection_by_default(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
     notice = PreemptionNotice(file, lasts_s=120.0)
 
@@ -239,7 +239,7 @@ def test_amazons_notice_is_read_with_a_token_that_is_asked_for_when_it_is_needed
         assert server.asked[-1] == "GET", "only Amazon has tokens for anybody"
 
 
-def test_a_token_that_does_not_arrive_is_told_once_with_what_to_do(
+def test_token_timeout_is_reported_once_with_the_fix(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     # Only the request that is never answered gets a short time limit.
@@ -256,7 +256,7 @@ def test_a_token_that_does_not_arrive_is_told_once_with_what_to_do(
 def test_a_command_that_does_not_answer_leaves_nothing_behind(
     how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preemption_notice, "ANSWER_S", 0.3)
+    monkeypatch.setattr(preemption_notice, "QUERY_TIMEOUT_S", 0.3)
     command = f"sh -c 'cd {tmp_path}; {how}'"
     assert asyncio.run(PreemptionNotice(command=command).poll()) == ""
 
@@ -266,7 +266,7 @@ def test_a_command_that_does_not_answer_leaves_nothing_behind(
     asyncio.run(eventually(lambda: not left()))
 
 
-def test_a_url_that_does_not_answer_says_nothing() -> None:
+def test_unresponsive_url_is_not_a_notice() -> None:
     assert asyncio.run(PreemptionNotice(url="http://127.0.0.1:1/none").poll()) == ""
 
 
@@ -281,11 +281,11 @@ def test_no_log_line_shows_the_password_or_key_of_a_url(url: str, caplog: pytest
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "http://xn--/", "http://\x01/", "http://" + "a" * 70_000])
-def test_a_url_that_is_none_says_nothing_and_ends_nothing(url: str) -> None:
+def test_invalid_url_is_not_a_notice_and_stops_nothing(url: str) -> None:
     assert asyncio.run(PreemptionNotice(url=url).poll()) == ""
 
 
-async def test_a_notice_stops_the_jobs_keeps_what_they_have_and_takes_no_more(tmp_path: Path) -> None:
+async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
 
     options = replace(OPTIONS, notice=PreemptionNotice(file), notice_every_s=0.05)
@@ -353,7 +353,7 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
         assert "" not in told
 
 
-async def test_an_agent_that_has_ended_sends_nothing_away_and_stops_at_once(tmp_path: Path) -> None:
+async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.agent.context.notice = "soon"
         await one.crash()

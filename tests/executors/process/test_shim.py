@@ -133,7 +133,7 @@ def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: 
         ("#! /no/such/python -u\n", "/no/such/python"),
     ],
 )
-def test_a_script_that_names_no_program_is_not_said_to_be_missing(tmp_path: Path, text: str, said: str) -> None:
+def test_script_without_an_interpreter_is_not_reported_as_missing(tmp_path: Path, text: str, said: str) -> None:
     (tmp_path / "play").write_bytes(text.encode())
     (tmp_path / "play").chmod(0o755)
     for name in ("./play", str(tmp_path / "play")):
@@ -142,7 +142,7 @@ def test_a_script_that_names_no_program_is_not_said_to_be_missing(tmp_path: Path
         assert os.strerror(errno.ENOENT) not in str(refused.value)
         assert os.strerror(errno.ENOEXEC) not in str(refused.value)
     with pytest.raises(FileNotFoundError, match=said):
-        shim.check_first_line("play", {"PATH": f"/nowhere:{tmp_path}"})
+        shim.check_shebang("play", {"PATH": f"/nowhere:{tmp_path}"})
 
 
 def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_path: Path) -> None:
@@ -259,7 +259,7 @@ def test_grandchildren_do_not_outlive_a_program_that_ends_by_itself(keep: Keep) 
     assert not there(child_of(kept))
 
 
-def test_a_grandchild_that_left_the_group_is_found_by_its_mark(keep: Keep) -> None:
+def test_grandchild_outside_the_process_group_is_found_by_its_marker(keep: Keep) -> None:
     kept = keep(parent(then="", own=True))
     record = kept.ended()
     assert record.error == ""
@@ -272,7 +272,7 @@ def guard_of(kept: Kept) -> int:
 
 
 @pytest.mark.parametrize("own", [False, True])
-def test_nothing_outlives_a_shim_that_is_killed_though_nobody_looks(keep: Keep, own: bool) -> None:
+def test_killed_shim_leaves_no_processes_even_without_an_agent(keep: Keep, own: bool) -> None:
     kept = keep(parent(own=own))
     child, program, guard = child_of(kept), kept.program, guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
@@ -314,7 +314,7 @@ def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
     until(lambda: not there(guard))
 
 
-def test_what_is_left_of_an_attempt_is_ended_by_its_mark_and_record(keep: Keep) -> None:
+def test_leftover_processes_are_killed_by_marker_and_record(keep: Keep) -> None:
     kept = keep(parent())
     child, program = child_of(kept), kept.program
     guard = guard_of(kept)
@@ -429,7 +429,7 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 """
 
 
-def test_programs_and_a_node_that_begins_anew_have_the_limit_of_open_files_that_the_node_began_with(
+def test_programs_and_a_restarted_node_get_the_original_open_file_limit(
     keep: Keep, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -447,7 +447,7 @@ def test_programs_and_a_node_that_begins_anew_have_the_limit_of_open_files_that_
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_a_program_gives_up_the_nodes_protection_from_the_kernels_killer(tmp_path: Path) -> None:
+def test_program_does_not_inherit_the_nodes_oom_protection(tmp_path: Path) -> None:
     score = tmp_path / "oom_score_adj"
     for before, after in (("-500\n", "0"), ("0\n", "0\n"), ("300\n", "300\n")):
         score.write_text(before)
@@ -465,7 +465,7 @@ def absent(*_: object) -> int:
 
 @pytest.mark.parametrize("call", ["pidfd_open", "pidfd_send_signal"])
 @pytest.mark.parametrize("answer", [refused, absent])
-def test_shims_are_told_and_their_end_is_noticed_where_the_kernel_has_no_descriptors_of_processes(
+def test_shims_are_signaled_and_monitored_without_pidfd_support(
     keep: Keep, monkeypatch: pytest.MonkeyPatch, call: str, answer: Callable[..., int]
 ) -> None:
     monkeypatch.setattr(os if call == "pidfd_open" else signal, call, answer)

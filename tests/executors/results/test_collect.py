@@ -28,9 +28,9 @@ def test_only_complete_lines_count_and_a_torn_one_is_cut_off(tmp_path: Path) -> 
     path = tmp_path / "g.jsonl"
     path.write_bytes(b"1\n2\n3")
     assert count(path, "lines") == 2
-    counting.cut_torn_line(path)
+    counting.truncate_partial_line(path)
     assert path.read_bytes() == b"1\n2\n"
-    counting.cut_torn_line(path)
+    counting.truncate_partial_line(path)
     assert path.read_bytes() == b"1\n2\n"
 
 
@@ -38,10 +38,10 @@ def test_only_complete_lines_count_and_a_torn_one_is_cut_off(tmp_path: Path) -> 
 def test_a_torn_line_is_found_however_long_it_is(tmp_path: Path, length: int) -> None:
     path = tmp_path / "g.jsonl"
     path.write_bytes(b"whole\n" + b"x" * length)
-    counting.cut_torn_line(path)
+    counting.truncate_partial_line(path)
     assert path.read_bytes() == b"whole\n"
     path.write_bytes(b"x" * length)
-    counting.cut_torn_line(path)
+    counting.truncate_partial_line(path)
     assert path.read_bytes() == b""
 
 
@@ -105,7 +105,7 @@ def _torn_zip(path: Path) -> None:
     path.write_bytes(bytes(data))
 
 
-def test_what_is_torn_or_something_else_is_named(tmp_path: Path) -> None:
+def test_truncated_or_wrong_format_file_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "f"
     for content, how, value in (
         (b"no database", "rows:games", "not a database"),
@@ -141,7 +141,7 @@ def folder(where: Path) -> Path:
     return where
 
 
-def test_the_newest_line_that_fits_tells_the_totals(tmp_path: Path) -> None:
+def test_newest_matching_line_gives_the_totals(tmp_path: Path) -> None:
     printed, log = ProgressReader(folder(tmp_path), SAYS), tmp_path / "stdout.log"
     assert printed.poll() is None
     log.write_text("hello\nEpoch 1/20\nEpoch 2/20 with 1,200 games\nnoise\nEpoch 3/2")
@@ -186,7 +186,7 @@ def test_a_template_without_anything_to_read_is_left_alone(tmp_path: Path) -> No
     assert ProgressReader.of(tmp_path, MAKES)
 
 
-def test_a_number_that_no_count_can_be_is_passed_over(tmp_path: Path) -> None:
+def test_number_that_is_not_a_valid_count_is_ignored(tmp_path: Path) -> None:
     says = Template(argv=("p",), progress=r"at (?P<at>\d+): (?P<games>\d+) games")
     printed = ProgressReader(folder(tmp_path), says)
     (tmp_path / "stdout.log").write_text("at 1795735654254: 7 games\n")
@@ -204,7 +204,7 @@ def test_a_line_in_a_file_that_two_rules_fit_is_counted_once(tmp_path: Path) -> 
     assert printed.poll() == Progress({"games": 3})
 
 
-def test_a_bar_that_is_drawn_again_and_again_is_read_before_its_line_ends(tmp_path: Path) -> None:
+def test_redrawn_progress_bar_is_read_before_its_line_ends(tmp_path: Path) -> None:
     printed, log = ProgressReader(folder(tmp_path), SAYS), tmp_path / "stderr.log"
     log.write_text("\rEpoch 1/20:  10%\rEpoch 2/20:  1")
     assert printed.poll() == Progress({"epochs": 1}, {"epochs": 20})
@@ -234,9 +234,7 @@ def test_progress_is_read_as_people_read_it(tmp_path: Path, output: str, found: 
 
 
 @pytest.mark.parametrize("figure", ["12,5", "50%", "50 %"])
-def test_progress_that_is_no_whole_number_is_named_with_its_line_and_the_words_are_no_progress(
-    tmp_path: Path, figure: str
-) -> None:
+def test_noninteger_progress_is_reported_and_plain_words_are_ignored(tmp_path: Path, figure: str) -> None:
     job = JobDir(tmp_path, "j", 1)
     folder(job.path)
     (job.path / "order.json").touch()
@@ -292,7 +290,7 @@ async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: 
         assert one.cluster.state.artifacts[output.digest].counts == {"games": 740}
 
 
-async def test_its_progress_is_told_and_a_stop_keeps_its_part(tmp_path: Path) -> None:
+async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_path: Path) -> None:
     async with node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
         job = one.granted(program(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
         await eventually(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)

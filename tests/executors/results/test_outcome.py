@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.process.shim_client import ExitRecord
 from executors.results.outcome import (
-    COUNT_BOTH,
     MAX_ERROR_CHARS,
-    MORE_MEMORY,
+    MISSING_LOSSES_ADVICE,
     NO_RESULT,
+    OUT_OF_MEMORY_ADVICE,
     UNKNOWN_SENDER,
     Failure,
     Success,
     class_of_signal,
-    is_below_out,
+    is_inside_out_dir,
     judge,
 )
 from statemachine.commands.work import AddWork
@@ -70,12 +70,12 @@ FAILURES = [
     ("a full disk is infrastructure", code(1), None, "", "OSError: No space left on device", "infrastructure", ""),
     ("a SIGKILL of nobody is the program's", by_signal(9), None, "", "", "user", "SIGKILL"),
     ("its shell passes it on", code(137), None, "", "", "user", "SIGKILL"),
-    ("a shell passes on a kill for memory", ExitRecord(137, 0, "exited", oom=True), None, "", "", "oom", MORE_MEMORY),
+    ("OOM kill in a shell", ExitRecord(137, 0, "exited", oom=True), None, "", "", "oom", OUT_OF_MEMORY_ADVICE),
     ("a shell passes on a hangup", code(129), None, "", "", "user", "SIGHUP"),
     ("a shell passes on an interrupt", code(130), None, "", "", "user", "SIGINT"),
     ("a shell passes on a quit", code(131), None, "", "", "user", "SIGQUIT"),
     ("a shell passes on a crash", code(139), None, "", "", "user", "SIGSEGV"),
-    ("kill -9 by the kernel for memory is oom", by_signal(9, oom=True), None, "", "", "oom", MORE_MEMORY),
+    ("kill -9 by the kernel for memory is oom", by_signal(9, oom=True), None, "", "", "oom", OUT_OF_MEMORY_ADVICE),
     ("a segmentation fault is the program's own doing", by_signal(11), None, "", "", "user", "SIGSEGV"),
     ("an abort is the program's own doing", by_signal(6), None, "", "", "user", "SIGABRT"),
     ("a bus error is the program's own doing", by_signal(7), None, "", "", "user", "SIGBUS"),
@@ -132,7 +132,7 @@ def test_a_notice_excuses_no_failure_of_the_program_itself(ended: ExitRecord) ->
     assert verdict.error_class == "user"
 
 
-def test_an_end_that_nobody_of_the_cluster_brought_about_is_excused_by_evidence_alone() -> None:
+def test_external_termination_is_excused_only_with_evidence() -> None:
     for number in (0, *signal.valid_signals()):
         assert class_of_signal(number, notice=False, out_of_memory=False) == "user"
     assert class_of_signal(signal.SIGKILL, notice=True, out_of_memory=True) == "oom"
@@ -181,7 +181,7 @@ GPU_WORDS = [
 
 
 @pytest.mark.parametrize(("words", "error_class"), GPU_WORDS, ids=[row[0][:70] for row in GPU_WORDS])
-def test_words_about_a_gpu_are_classed_by_what_they_are_documented_to_mean(words: str, error_class: str) -> None:
+def test_gpu_errors_are_classified_by_their_documented_meaning(words: str, error_class: str) -> None:
     verdict = judge(code(1), None, work(), PLAIN, stderr=f"Traceback\n{words}\n{BELOW}\n")
     assert isinstance(verdict, Failure)
     assert verdict.error_class == error_class
@@ -195,7 +195,7 @@ def test_words_about_a_gpu_are_classed_by_what_they_are_documented_to_mean(words
         "terminate called after throwing an instance of 'std::bad_alloc'",
     ],
 )
-def test_an_engine_that_aborts_since_it_gets_no_memory_has_run_out_of_it_in_any_language(words: str) -> None:
+def test_allocation_abort_is_out_of_memory_in_any_language(words: str) -> None:
     verdict = judge(by_signal(signal.SIGABRT), None, work(), PLAIN, stderr=f"game 7\n{words}\nnote: a backtrace\n")
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "oom"
@@ -207,7 +207,7 @@ def test_an_error_of_memory_begins_with_what_happened_and_ends_with_what_to_do(e
     verdict = judge(ended, None, work(), PLAIN, stderr=f"{'x' * 400}\n" * 30 + said)
     assert isinstance(verdict, Failure)
     assert said in verdict.error.splitlines()[0]
-    assert verdict.error[:MAX_ERROR_CHARS].endswith(f"{said}\n{MORE_MEMORY}"), "it is reported whole"
+    assert verdict.error[:MAX_ERROR_CHARS].endswith(f"{said}\n{OUT_OF_MEMORY_ADVICE}"), "it is reported whole"
 
 
 SUCCESSES = [
@@ -243,7 +243,7 @@ def test_an_evaluation_becomes_a_match_of_the_participants_the_item_names() -> N
     assert verdict.match == MatchResult("m1:policy", "random", (Tally(1, 1, 3, 2, 1),), (0, 1, 1, 1, 0))
 
 
-def test_an_evaluation_of_an_item_that_names_no_participants_is_the_askers_fault() -> None:
+def test_evaluation_without_participants_is_a_user_error() -> None:
     verdict = judge(code(0), json.dumps({"tally": TALLY}).encode(), work(participant_a="a"), PLAIN)
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "user"
@@ -298,7 +298,7 @@ def test_metrics_become_canonical_text() -> None:
     [("a", True), ("a/b.c", True), ("/a", False), ("../a", False), ("a/../../b", False), (".", False), ("", False)],
 )
 def test_output_paths_stay_below_out(path: str, good: bool) -> None:
-    assert is_below_out(path) is good
+    assert is_inside_out_dir(path) is good
 
 
 def test_a_result_that_shows_nothing_is_no_success_though_its_template_asks_for_nothing() -> None:
@@ -342,7 +342,7 @@ def test_wins_without_losses_or_games_are_refused_and_never_rated(counts: dict[s
     data = json.dumps({"counts": counts}).encode()
     verdict = judge(code(0), data, work(participant_a="a", participant_b="b"), PLAIN)
     assert isinstance(verdict, Failure)
-    assert COUNT_BOTH in verdict.error
+    assert MISSING_LOSSES_ADVICE in verdict.error
     assert isinstance(judge(code(0), data, work(), PLAIN), Success), "where nobody plays, wins are a figure like others"
 
 

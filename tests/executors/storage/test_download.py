@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from executors.storage import download
-from executors.storage.download import Download, Rest, SourceFailed
+from executors.storage.download import Download, OffsetStream, SourceFailed
 from executors.storage.store import FileTooLarge, HashedFile, WrongDigest
 
 DATA = os.urandom(100_000)
@@ -30,7 +30,7 @@ class Bytes:
         self.resumes = True
 
     @asynccontextmanager
-    async def __call__(self, have: int) -> AsyncIterator[Rest]:
+    async def __call__(self, have: int) -> AsyncIterator[OffsetStream]:
         self.asked.append(have)
         begin = have if self.resumes else 0
 
@@ -66,7 +66,7 @@ def test_a_source_that_breaks_off_is_asked_for_the_rest(size_bytes: int, tmp_pat
     assert (one.arrived_bytes, one.received_bytes) == (len(DATA), len(DATA))
 
 
-def test_a_source_that_brings_nothing_more_is_left_and_the_next_one_goes_on(tmp_path: Path) -> None:
+def test_stalled_source_is_abandoned_and_the_next_one_resumes(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(DATA[:40_000])
     silent, good = Bytes(breaks_after=0), Bytes()
     with pytest.raises(SourceFailed, match="the line broke"):
@@ -80,7 +80,7 @@ def test_a_source_whose_file_was_replaced_meanwhile_begins_again(tmp_path: Path)
     source = Bytes(os.urandom(100_000), breaks_after=5 * STEP)
 
     @asynccontextmanager
-    async def replaced(have: int) -> AsyncIterator[Rest]:
+    async def replaced(have: int) -> AsyncIterator[OffsetStream]:
         if have:
             source.data, source.breaks_after, source.resumes = DATA, 10**9, False
         async with source(have) as rest:
@@ -91,7 +91,7 @@ def test_a_source_whose_file_was_replaced_meanwhile_begins_again(tmp_path: Path)
     assert source.asked == [0, 50_000]
 
 
-def test_a_beginning_with_other_bytes_costs_one_more_transfer_and_is_nobodys_fault(tmp_path: Path) -> None:
+def test_corrupt_prefix_causes_one_more_transfer_and_blames_no_source(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(bytes(40_000))
     source = Bytes()
     run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
@@ -102,7 +102,7 @@ def test_a_beginning_with_other_bytes_costs_one_more_transfer_and_is_nobodys_fau
 @pytest.mark.parametrize(
     ("data", "error"), [(DATA[:-1], WrongDigest), (bytes(len(DATA)), WrongDigest), (DATA + b"x", FileTooLarge)]
 )
-def test_other_bytes_leave_nothing(data: bytes, error: type[Exception], tmp_path: Path) -> None:
+def test_wrong_bytes_leave_no_file(data: bytes, error: type[Exception], tmp_path: Path) -> None:
     source = Bytes(data)
     with pytest.raises(error):
         run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
@@ -110,7 +110,7 @@ def test_other_bytes_leave_nothing(data: bytes, error: type[Exception], tmp_path
     assert not (tmp_path / "x").exists()
 
 
-def test_a_file_that_is_whole_is_verified_and_not_asked_for(tmp_path: Path) -> None:
+def test_complete_file_is_verified_without_a_download(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(DATA)
     source = Bytes()
     run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
@@ -142,7 +142,7 @@ def test_a_cancelled_download_leaves_what_arrived(tmp_path: Path) -> None:
     source, half = Bytes(), asyncio.Event()
 
     @asynccontextmanager
-    async def stuck(have: int) -> AsyncIterator[Rest]:
+    async def stuck(have: int) -> AsyncIterator[OffsetStream]:
         async def chunks() -> AsyncIterator[bytes]:
             yield DATA[:50_000]
             half.set()

@@ -74,14 +74,14 @@ def test_what_an_earlier_process_left_unfinished_blames_nobody(tmp_path: Path, h
     assert (one.wrong, good.ranges) == (set(), ["bytes=1000-", None])
 
 
-def test_a_holder_that_was_caught_is_not_asked_again(tmp_path: Path, holder: Callable[..., Holder]) -> None:
+def test_holder_that_sent_wrong_bytes_is_not_asked_again(tmp_path: Path, holder: Callable[..., Holder]) -> None:
     one, wrong = node(tmp_path), holder(DATA[:-1] + b"?")
     with pytest.raises(FetchFailed, match="n0"):
         fetch(one, wrong.address)
     assert len(wrong.ranges) == 1
 
 
-def test_two_that_fetch_one_file_into_one_store_ask_for_it_once(tmp_path: Path, holder: Callable[..., Holder]) -> None:
+def test_concurrent_fetches_into_one_store_download_once(tmp_path: Path, holder: Callable[..., Holder]) -> None:
     """The agents of a gateway's hosts share its store."""
     blobs, source = BlobStore(tmp_path), holder()
 
@@ -99,7 +99,7 @@ def test_two_that_fetch_one_file_into_one_store_ask_for_it_once(tmp_path: Path, 
 # --- when to come back ------------------------------------------------------------------------------------------
 
 
-def test_a_node_that_does_not_answer_is_left_alone_longer_each_time_and_never_for_ever() -> None:
+def test_unresponsive_node_gets_increasing_but_bounded_backoff() -> None:
     now = [0.0]
     backoff = PeerBackoff(lambda: now[0], random.Random(1))
     waits = []
@@ -118,9 +118,7 @@ def test_a_node_that_does_not_answer_is_left_alone_longer_each_time_and_never_fo
     assert backoff.wait_s("a") == 0.0
 
 
-def test_a_file_of_nodes_that_cannot_be_reached_is_tried_until_patience_ends(
-    tmp_path: Path, holder: Callable[..., Holder]
-) -> None:
+def test_unreachable_holders_are_retried_until_the_timeout(tmp_path: Path, holder: Callable[..., Holder]) -> None:
     gone = holder()
     address = gone.address
     gone.close()
@@ -130,7 +128,7 @@ def test_a_file_of_nodes_that_cannot_be_reached_is_tried_until_patience_ends(
     assert "n0" in str(error.value)
 
 
-async def test_the_bytes_of_a_node_keep_to_its_pace() -> None:
+async def test_node_transfers_respect_the_rate_limit() -> None:
     now = [100.0]
 
     async def sleep(seconds: float) -> None:
@@ -145,7 +143,7 @@ async def test_the_bytes_of_a_node_keep_to_its_pace() -> None:
     assert now[0] <= 105.1
 
 
-async def test_a_fetch_keeps_to_the_pace_of_its_node(tmp_path: Path, holder: Callable[..., Holder]) -> None:
+async def test_fetch_respects_the_nodes_rate_limit(tmp_path: Path, holder: Callable[..., Holder]) -> None:
     data = os.urandom(5_000_000)
     digest = hashlib.sha256(data).hexdigest()
     slept: list[float] = []
@@ -199,7 +197,7 @@ def test_transfers_at_a_time_are_bounded_for_everybody() -> None:
     assert gate.refused == 1
 
 
-def test_a_rest_of_a_file_counts_by_its_bytes() -> None:
+def test_partial_transfer_counts_by_its_bytes() -> None:
     gate, rules = UploadLimiter(), Artifacts(copies_per_holder=1)
     for _ in range(9):
         assert gate.admits(X, 100, 1, rules, spread=True) or gate.refused

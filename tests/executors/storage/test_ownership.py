@@ -43,7 +43,7 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
         metadata_path(blobs.location(digest)).write_bytes(content)
     if last_cluster:
         state_db = StateDb(tmp_path / "ledger.sqlite")
-        state_db.belong_to(last_cluster)
+        state_db.set_cluster(last_cluster)
         state_db.close()
 
     async def go() -> None:

@@ -80,7 +80,7 @@ def test_a_link_out_of_the_folder_is_not_packed(project: Path, target: str) -> N
         packed(project, "play", "out")
 
 
-def test_what_is_no_file_is_not_packed(project: Path) -> None:
+def test_special_files_are_not_packed(project: Path) -> None:
     with pytest.raises(BadTree, match="not-asked-for"):
         packed(project, "not-asked-for")
 

@@ -136,12 +136,12 @@ def test_the_error_says_what_each_holder_answered(tmp_path: Path, holder: Callab
     assert all(word in str(error.value) for word in ("n0", "n1", "404", "n2"))
 
 
-def test_no_holder_at_all_is_said_so(tmp_path: Path) -> None:
+def test_missing_holders_are_reported(tmp_path: Path) -> None:
     with pytest.raises(FetchFailed, match=DIGEST):
         fetch(BlobStore(tmp_path))
 
 
-def test_the_sweep_spares_what_is_named_pinned_or_young(tmp_path: Path) -> None:
+def test_sweep_keeps_referenced_pinned_and_recent_files(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     named, pinned, nobody = (blobs.add(text) for text in (b"named", b"pinned", b"nobody"))
     assert blobs.unreferenced({named}, min_age_s=3600) == blobs.sweep([nobody], min_age_s=3600) == []

@@ -36,7 +36,7 @@ def place(line: int, column: int) -> str:
     ("data", "position"),
     [("a = 1\r\nb = 'größe'".encode("cp1252"), place(2, 8)), ("a = 'größe'".encode("utf-16")[:-1], place(1, 11))],
 )
-def test_an_encoding_that_cannot_be_told_is_refused_with_its_place(data: bytes, position: str) -> None:
+def test_undetectable_encoding_is_rejected_with_its_position(data: bytes, position: str) -> None:
     with pytest.raises(text_files.BadText, match=position) as raised:
         text_files.decode(data)
     assert "UTF-8" in str(raised.value)
@@ -103,7 +103,7 @@ def test_invalid_toml_is_refused_with_its_position(text: str) -> None:
         raised.match(pattern)
 
 
-def test_json_may_follow_json_where_lines_are_taken() -> None:
+def test_multiple_json_values_are_accepted_in_json_lines() -> None:
     assert text_files.parse_json_lines('{"a": 1}\n\n{"a": “}”}\n'.replace("“}”", '"“}”"')) == [{"a": 1}, {"a": "“}”"}]
     assert text_files.parse_json_lines(' [{"a": 1}] ') == [[{"a": 1}]]
     assert text_files.parse_json('{"a": 1, "a": 1}') == {"a": 1}

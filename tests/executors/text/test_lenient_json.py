@@ -36,7 +36,7 @@ def test_a_byte_order_mark_is_passed_over(encoding: str) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"null", b"{", b"[" * 100_000, b'{"counts": {"games": 3.5}}', b"\xff{}"])
-def test_what_is_no_result_is_refused_as_before(data: bytes) -> None:
+def test_invalid_result_is_still_rejected(data: bytes) -> None:
     with pytest.raises(UNDECODABLE):
         decode_result(data)
 

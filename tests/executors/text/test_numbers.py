@@ -47,8 +47,8 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
     if len(text) > numbers.MAX_CHARS:
         return
     assert numbers.read(text).digits == text
-    assert summary.figures({"loss": text}) == ({}, {"loss": text})
-    assert summary.figures({"loss": text.replace(".", ",", 1)}) == ({}, {"loss": text}) or re.search(
+    assert summary.parse_summary({"loss": text}) == ({}, {"loss": text})
+    assert summary.parse_summary({"loss": text.replace(".", ",", 1)}) == ({}, {"loss": text}) or re.search(
         r"^-?[1-9]\d{0,2}\.\d{3}$", text
     )
 
@@ -61,13 +61,13 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
 def test_any_text_is_a_number_or_is_refused(text):
     whole, number = numbers.count(text), numbers.read(text)
     assert whole is None or 0 <= whole <= MAX_COUNT
-    if number is None or number.otherwise or not math.isfinite(number.exact):
+    if number is None or number.alternative or not math.isfinite(number.exact):
         with pytest.raises(ValueError):
             numbers.value(text)
     elif abs(number.exact) < 10**300:
         assert math.isclose(numbers.value(text, percent=True), number.exact)
         assert whole is None or whole == numbers.value(text)
-    found = summary.figures({"n": text})
+    found = summary.parse_summary({"n": text})
     assert len(found.counts) + len(found.metrics) == 1
 
 
@@ -93,14 +93,14 @@ def test_a_number_is_read_as_people_read_it(text, value):
         ("1.2.3", None), ("3m", None), ("7B", None), ("1/3", None), ("0x1f", None),
     ],
 )  # fmt: skip
-def test_what_is_no_number_or_could_be_two_is_refused(text, meanings):
+def test_invalid_or_ambiguous_number_is_rejected(text, meanings):
     with pytest.raises(ValueError, match=meanings):
         numbers.value(text)
 
 
 def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
     assert [numbers.value(text, percent=True) for text in ("85 %", "85,5%")] == [85, 85.5]
-    assert summary.figures({"wins": "55%", "score": "85 %"}) == ({}, {"wins": "55%", "score": "85 %"})
+    assert summary.parse_summary({"wins": "55%", "score": "85 %"}) == ({}, {"wins": "55%", "score": "85 %"})
     with pytest.raises(ValueError):
         numbers.value("85 %")
 
@@ -119,7 +119,7 @@ def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
     ],
 )
 def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups, found):
-    assert summary.figures(groups) == found
+    assert summary.parse_summary(groups) == found
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups,
 def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, line, wrong):
     (tmp_path / "stdout.log").write_text(f"{line}\n")
     template = Template(argv=("p",), summary=r"(?P<games>\S+) games (?P<wins>\S+) wins")
-    given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.needed(item, template))
+    given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.required_counts(item, template))
     if wrong:
         with pytest.raises(collect.NoResult, match=wrong) as raised:
             collect.collect_result(*given)
@@ -162,7 +162,7 @@ def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, li
         ("\u2068\u200f5\u2069 games", ["5 games"]),
     ],
 )
-def test_people_see_no_terminal_codes(written, seen):
+def test_terminal_codes_are_removed(written, seen):
     assert terminal.lines(written) == seen
 
 
@@ -171,10 +171,10 @@ def test_no_escape_code_remains_in_any_text(text):
     assert not set(terminal.visible(text)) & set("\x1b\x07\b")
 
 
-def test_a_pattern_that_names_colours_goes_on_fitting():
+def test_pattern_with_color_codes_still_matches():
     output = "played \x1b[32m5\x1b[0m games"
     for pattern in (r"played (?P<n>\d+) games", r"\x1b\[32m(?P<n>\d+)", r"\[32m(?P<n>\d+)", "\x1b.32m(?P<n>[0-9]+)"):
         compiled = regex.compile(pattern)
-        found = output_patterns.newest(compiled, output_patterns.lines(compiled, output), 1.0)
+        found = output_patterns.last_match(compiled, output_patterns.lines(compiled, output), 1.0)
         assert found is not None, pattern
         assert found["n"] == "5"

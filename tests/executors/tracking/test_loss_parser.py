@@ -38,7 +38,7 @@ from executors.tracking.loss_parser import LossReport, Steps
     ],
 )
 def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
-    assert loss_parser.in_line(line) == LossReport(found, counters)
+    assert loss_parser.parse_line(line) == LossReport(found, counters)
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, flo
     ],
 )
 def test_other_lines_have_none(line: str) -> None:
-    assert loss_parser.in_line(line) is None
+    assert loss_parser.parse_line(line) is None
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_other_lines_have_none(line: str) -> None:
     ],
 )
 def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
-    assert loss_parser.in_row(json.loads(row)) == LossReport(found, {"step": 5})
+    assert loss_parser.parse_row(json.loads(row)) == LossReport(found, {"step": 5})
 
 
 def test_steps_only_grow() -> None:
@@ -91,5 +91,5 @@ def test_steps_only_grow() -> None:
 )
 def test_a_long_line_takes_no_time(line: str) -> None:
     began = time.process_time()
-    loss_parser.in_line(line * 100)
+    loss_parser.parse_line(line * 100)
     assert time.process_time() - began < 0.5

@@ -79,7 +79,7 @@ def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
     }
 
 
-def test_the_next_process_of_a_node_goes_on_and_mends_what_the_last_one_left(folder: Path) -> None:
+def test_restarted_node_repairs_and_continues_the_loss_file(folder: Path) -> None:
     add(folder / "stdout.log", "step 1 loss 0.5\n")
     recorder(folder).look(1000)
     (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
@@ -109,17 +109,15 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
     }
 
 
-def test_the_named_groups_of_a_template_are_losses_that_no_word_of_the_program_tells(folder: Path) -> None:
+def test_named_groups_in_a_template_define_custom_losses(folder: Path) -> None:
     add(folder / "stdout.log", "@ 40 > 0.5 | 0.25\n")
     template = Template(argv=("x",), progress=r"@ (?P<steps>\d+) > (?P<policy_loss>\S+) \| (?P<value_loss>\S+)")
     recorder(folder, template).look(1000)
     assert kept(folder) == [(40, {"policy_loss": 0.5, "value_loss": 0.25})]
 
 
-def test_a_long_training_keeps_ever_fewer_reports_and_always_its_last(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(loss_recorder, "KEPT", 8)
+def test_long_training_is_downsampled_and_keeps_its_last_report(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loss_recorder, "DOWNSAMPLE_AFTER_REPORTS", 8)
     one = recorder(folder)
     for start in range(0, 1000, 100):
         lines = [json.dumps({"counts": {"steps": n}, "metrics": {"loss": n}}) for n in range(start, start + 100)]
@@ -132,14 +130,14 @@ def test_a_long_training_keeps_ever_fewer_reports_and_always_its_last(
     assert len(steps) < 50
 
 
-def test_an_answer_has_so_many_points_evenly_over_the_steps() -> None:
+def test_response_has_the_requested_number_of_evenly_spaced_points() -> None:
     points = [Point(step, 1000.0 + step, {"loss": float(step)}) for step in [*range(100), *range(100, 10_000, 100)]]
     (curve,) = curves(points, 11).values()
     assert curve.steps == [0, *range(900, 9000, 1000), 9900][: len(curve.steps)]
     assert len(curve.steps) <= 11
     assert curve.seconds == curve.steps
     many = [Point(1, 0.0, {f"loss{n}": 0.5 for n in range(99)})]
-    assert len(curves(many, 5)) == reader.CURVES
+    assert len(curves(many, 5)) == reader.MAX_CURVES
 
 
 def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -> None:
@@ -152,25 +150,25 @@ def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -
     assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.5}), (3, {"loss": 0.5}), (4, {"loss": 0.25})]
 
 
-def test_a_node_remembers_so_many_trainings(tmp_path: Path) -> None:
+def test_node_keeps_a_limited_number_of_runs(tmp_path: Path) -> None:
     for number in range(5):
         (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)
         os.utime(tmp_path / "hex8_2p" / f"g{number}", (1_000 + number, 1_000 + number))
-    loss_recorder.forget_oldest(tmp_path, 2)
+    loss_recorder.delete_oldest_runs(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.glob("*/*")) == ["g3", "g4"]
 
 
 def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> None:
     runs = folder.parents[1] / "losses" / CONFIG
-    for number in range(loss_recorder.RUNS):
+    for number in range(loss_recorder.MAX_RUNS):
         (runs / f"old{number}").mkdir(parents=True)
         os.utime(runs / f"old{number}", (1_000 + number, 1_000 + number))
     add(folder / "stdout.log", "loss 0.5\n")
     recorder(folder).look(1000)
-    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.RUNS))}
+    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.MAX_RUNS))}
 
 
-def test_old_files_are_mended_one_after_another(folder: Path) -> None:
+def test_old_files_are_repaired_sequentially(folder: Path) -> None:
     add(folder / "stdout.log", "loss 0.5\nloss 0.25\n")
     recorder(folder).look(1000)
     (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
@@ -178,7 +176,7 @@ def test_old_files_are_mended_one_after_another(folder: Path) -> None:
     data[-1] ^= 1
     file.write_bytes(data)
     now_ms = int(file.stat().st_mtime * 1000)
-    steps = loss_recorder.mending(folder.parents[1] / "losses", lambda: now_ms)
+    steps = loss_recorder.repair_idle_files(folder.parents[1] / "losses", lambda: now_ms)
     for _ in range(3):
         next(steps)
     assert file.read_bytes() == data

@@ -48,7 +48,7 @@ def records(data: bytes) -> Iterator[bytes]:
 
 
 def written(points: list[Point]) -> bytes:
-    return tensorboard.beginning(points[0].at_s) + tensorboard.encode(points)
+    return tensorboard.file_header(points[0].at_s) + tensorboard.encode(points)
 
 
 def test_the_checksum_is_that_of_the_standard() -> None:
@@ -73,7 +73,7 @@ def test_what_was_written_is_read_again() -> None:
     assert found[2].values == {"loss": math.inf, "überraschung/loss": -0.125}
 
 
-def test_of_a_record_that_is_being_written_nothing_is_read_yet() -> None:
+def test_partially_written_record_is_not_read() -> None:
     data = written(POINTS)
     start = len(written(POINTS[:2]))
     for cut in range(start, len(data)):
@@ -82,24 +82,24 @@ def test_of_a_record_that_is_being_written_nothing_is_read_yet() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 10_000), st.integers(1, 255)), max_size=4), st.integers(0, 10_000))
-def test_whatever_happens_to_a_file_it_is_whole_after_mending(flips: list[tuple[int, int]], cut: int) -> None:
+def test_any_corrupted_file_is_valid_after_repair(flips: list[tuple[int, int]], cut: int) -> None:
     points = [Point(step, 1e9 + step, {"loss": step / 8}) for step in range(20)]
     data = bytearray(written(points))
     for at, bits in flips:
         data[at % len(data)] ^= bits
-    whole = tensorboard.mended(data[: cut % len(data)] + written(points[:2]))
+    whole = tensorboard.repair_records(data[: cut % len(data)] + written(points[:2]))
     assert b"brain.Event:2" in next(records(whole))
     found, end = tensorboard.decode(whole)
     assert end == len(whole)
     assert all(point.values == {"loss": point.step / 8} for point in found)
     assert [point.step for point in found[-2:]] == [0, 1]
-    assert tensorboard.mended(whole) == whole
+    assert tensorboard.repair_records(whole) == whole
 
 
 def test_a_file_is_replaced_only_when_it_is_damaged(tmp_path: Path) -> None:
     path = tmp_path / "events"
     path.write_bytes(written(POINTS))
-    assert not tensorboard.mend(path)
+    assert not tensorboard.repair_file(path)
     path.write_bytes(written(POINTS)[:-1])
-    assert tensorboard.mend(path)
+    assert tensorboard.repair_file(path)
     assert path.read_bytes() == written(POINTS[:2])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.search_messages import PIECE, Candidates, Question, join, split
+from executors.jobs.search_messages import CHUNK_CHARS, Candidates, Question, join, split
 from executors.workloads import cma_es
 from executors.workloads.contract import StopSignal, WorkloadError
 from statemachine.commands import encode_command
@@ -63,7 +63,7 @@ def test_a_space_may_have_one_kind_of_parameter(space: tuple[Dimension, ...]):
     assert value == 0
 
 
-def test_the_same_question_has_the_same_answer():
+def test_same_request_gives_the_same_response():
     search = StartSearch("s", MIXED, seed=3)
     first = cma_es.answer(Question(search, 1))
     assert first.candidates == cma_es.answer(Question(search, 1)).candidates
@@ -89,7 +89,7 @@ def test_the_largest_search_fits_into_the_log():
     assert len(encode_command(command)) < MAX_COMMAND_BYTES
     pieces = split(question)
     assert len(pieces) <= 128
-    assert max(map(len, pieces.values())) <= PIECE
+    assert max(map(len, pieces.values())) <= CHUNK_CHARS
     assert join(pieces, Question) == question
     assert sum(map(len, split(answer).values())) < MAX_COMMAND_BYTES - 10_000
 
@@ -103,7 +103,7 @@ def test_the_program_reads_its_question_and_writes_its_answer(tmp_path: Path):
     assert result["counts"] == {"candidates": 8}
 
 
-def test_the_program_says_when_nothing_is_asked(tmp_path: Path):
+def test_program_reports_a_missing_request(tmp_path: Path):
     (tmp_path / "spec.json").write_text('{"params": {}}')
     with pytest.raises(WorkloadError):
         cma_es.main(["--job-dir", str(tmp_path)], StopSignal())

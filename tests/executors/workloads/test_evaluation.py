@@ -93,14 +93,14 @@ def test_openings_are_different_unfinished_and_not_decided_by_the_next_ply(monke
 
 
 @pytest.mark.parametrize("config", ["connect4_2p", "square8_2p", "hex8_2p", "hex8_3p"])
-def test_jobs_of_one_match_that_do_not_know_of_each_other_hardly_ever_play_the_same_opening(config: str) -> None:
+def test_independent_jobs_of_a_match_rarely_share_an_opening(config: str) -> None:
     game = games.load(config)
     plies = evaluation.opening_plies(game, 2)
     dealt = [Openings(game, plies, players.generator(seed, 0)).deal(50) for seed in range(10)]
     assert len(np.unique(game.identity(type(dealt[0]).join(dealt)))) >= 490  # type: ignore[arg-type]
 
 
-def test_where_too_few_openings_are_that_short_they_get_longer(tmp_path: Path) -> None:
+def test_openings_get_longer_when_too_few_short_ones_exist(tmp_path: Path) -> None:
     game = games.load("square8_2p")
     state = Openings(game, 0, players.generator(1, 0)).deal(200)
     assert len(np.unique(game.identity(state))) == 200  # type: ignore[arg-type]
@@ -119,7 +119,7 @@ def test_zero_finished_groups_are_an_error_and_no_result(tmp_path: Path) -> None
     assert evaluation.main(words, StopSignal()) == 0
 
 
-def test_each_side_is_played_its_own_way(tmp_path: Path) -> None:
+def test_each_side_uses_its_own_settings(tmp_path: Path) -> None:
     words = ["--config", "connect4_2p", "--channels", "4", "--blocks", "1", "--job-dir", str(tmp_path / "m")]
     assert init.main(words, StopSignal()) == 0
     model = str(tmp_path / "m" / "out" / "model.pt")

@@ -32,7 +32,7 @@ MAINS = {
         ("evaluation", "--config connect4_2p --a x --b x --temperature nan", "--temperature.*nan"),
     ],
 )
-def test_a_bad_argument_is_one_sentence_and_exit_2(
+def test_bad_argument_prints_one_error_line_and_exits_2(
     workload: str, words: str, values: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ending:
@@ -62,7 +62,7 @@ def test_a_missing_file_is_named_before_anything_is_written(
     assert not list(tmp_path.iterdir())
 
 
-def test_as_a_program_an_error_is_one_sentence_on_stderr_and_exit_1(tmp_path: Path) -> None:
+def test_program_error_prints_one_line_on_stderr_and_exits_1(tmp_path: Path) -> None:
     process = programs.start(tmp_path, "evaluation", "--config", "chess_2p", "--a", "random", "--b", "random")
     code, errors = programs.finish(process)
     assert code == 1

@@ -111,7 +111,7 @@ def test_the_improved_policy_is_a_distribution_over_legal_actions() -> None:
         state = state.take(np.arange(16) % len(state.ply))
 
 
-def test_the_network_speaks_of_seats_beginning_with_the_mover() -> None:
+def test_network_outputs_are_relative_to_the_player_to_move() -> None:
     game = games.load("square8_3p")
     state = game.step(game.start(1), np.array([3]))
 
@@ -152,7 +152,7 @@ def test_searches_of_one_batch_do_not_depend_on_each_other() -> None:
         assert int(alone.action[0]) == int(together.action[row])
 
 
-def test_with_foresight_a_winning_action_is_the_only_one_and_worth_everything() -> None:
+def test_lookahead_selects_only_the_winning_action_with_full_value() -> None:
     game = games.load("connect4_2p")
     state = after(game, [0, 1, 0, 1, 0, 1], [0, 1, 2, 3, 4, 5])
     wins = game.winning(state)
@@ -165,7 +165,7 @@ def test_with_foresight_a_winning_action_is_the_only_one_and_worth_everything() 
     assert np.array_equal(seen.scores[1], plain.scores[1])
 
 
-def test_with_foresight_one_look_at_each_action_is_enough_to_block() -> None:
+def test_lookahead_blocks_with_one_visit_per_action() -> None:
     game = games.load("connect4_2p")
     state = after(game, [0, 1, 0, 1, 0], [6, 3, 6, 3, 6])
     found = GumbelSearch(game, Evaluator(game, even(game), foresight=True), 8).run(state, quiet(game, state))

@@ -148,7 +148,7 @@ def test_every_engine_can_play_for_data(tmp_path: Path, engine: str) -> None:
     assert programs.result(tmp_path)["counts"]["games"] == 4
 
 
-def test_the_scores_to_learn_are_outcomes_mixed_with_what_later_searches_believed() -> None:
+def test_score_targets_blend_outcomes_with_later_search_values() -> None:
     ply, nan = np.array([0, 1, 0, 1]), np.nan
     score = np.array([[1, 0], [0, 1], [0.5, 0.5], [0.5, 0.5]], np.float32)
     share = selfplay.SEARCH_SHARE
@@ -158,7 +158,7 @@ def test_the_scores_to_learn_are_outcomes_mixed_with_what_later_searches_believe
     assert np.allclose(found, [[first, 1 - first], [last, 1 - last], [0.5, 0.5], [0.5, 0.5]])
 
 
-def test_what_a_search_leaves_to_the_other_seats_is_divided_as_later_plies_say() -> None:
+def test_remaining_score_is_split_among_other_seats_by_later_plies() -> None:
     score = np.array([[0, 0, 1], [1, 0, 0]], np.float32)
     found = selfplay.targets(score, np.array([0.4, np.nan]), np.array([0, 0]))
     assert np.allclose(found[0], [0.04, 0, 0.96])

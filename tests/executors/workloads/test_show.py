@@ -62,14 +62,14 @@ def test_a_game_ends_with_the_move_that_won_it(tmp_path: Path) -> None:
         assert drew or end.value[last.player - 1] == 1
 
 
-def test_what_searches_expected_is_read_back_from_what_is_learnt() -> None:
+def test_search_values_are_recovered_from_the_training_targets() -> None:
     score = np.array([[1, 0], [0, 1], [0.5, 0.5]], np.float32)
     belief, ply = np.array([0.75, 0.5, np.nan]), np.array([0, 1, 0])
     found = selfplay.beliefs(score, selfplay.targets(score, belief, ply), ply)
     assert np.allclose(found, [[0.75, 0.25], [0.5, 0.5], [np.nan, np.nan]], equal_nan=True, atol=1e-5)
 
 
-def test_a_game_that_the_file_lacks_and_a_file_of_others_say_so(tmp_path: Path) -> None:
+def test_missing_game_and_foreign_file_are_reported(tmp_path: Path) -> None:
     file = played(tmp_path, "connect4_2p", "random")
     with pytest.raises(WorkloadError, match=r"\b4\b"):
         show.read(file, 4)

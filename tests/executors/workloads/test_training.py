@@ -90,7 +90,7 @@ def test_a_dead_score_head_comes_alive_and_stays_alive_at_a_high_rate(tmp_path: 
         assert 0 < float(found["policy_entropy"]) < math.log(7)
 
 
-def test_a_loss_stands_beside_that_of_the_best_constant_guess(shard: Path) -> None:
+def test_loss_is_reported_with_the_best_constant_baseline(shard: Path) -> None:
     game = games.load("connect4_2p")
     window = Window.load(game, [shard], 0.3, torch.device("cpu"))
     found = training.validate(net.untrained(game, NetSpec(game.key, 4, 0), 1), window)
@@ -166,7 +166,7 @@ def test_a_game_is_on_one_side_of_the_split_in_every_window() -> None:
     assert np.array_equal(validates(rows.take(half), 0.1), held_back[half])
 
 
-def test_a_temperature_softens_the_policies_that_are_learnt_and_judged() -> None:
+def test_temperature_softens_training_and_validation_policies() -> None:
     rows = positions(200)
     rows.policy[:] = np.array([81, 16, 1, 0, 0, 0, 0]) / 98
     window = Window(games.load("connect4_2p"), rows, 0.5, torch.device("cpu"), temperature=4)
@@ -184,7 +184,7 @@ def test_a_training_with_a_temperature_ends_with_a_less_decided_policy(tmp_path:
     assert entropy["8"] > entropy["1"] + 0.03
 
 
-def test_of_a_large_window_few_positions_are_judged_from_its_first_games_to_its_last() -> None:
+def test_validation_samples_few_positions_across_a_large_window() -> None:
     rows = positions(10 * JUDGED)
     rows.score[:, 0] = np.linspace(0, 1, len(rows))
     window = Window(games.load("connect4_2p"), rows, 0.5, torch.device("cpu"))
@@ -214,7 +214,7 @@ def test_an_epoch_deals_every_position_once_and_mirrors_about_half() -> None:
     assert (observation != 0).sum() == 600
 
 
-def test_data_of_no_use_are_named(tmp_path: Path, shard: Path) -> None:
+def test_unusable_data_is_reported(tmp_path: Path, shard: Path) -> None:
     with pytest.raises(WorkloadError):
         Window(games.load("connect4_2p"), positions(0), 0.1, torch.device("cpu"))
     listed = tmp_path / "list"

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from executors.jobs.logs import Logs
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeLinks, Process, Services, ShutdownOrder
+from ringrift_cluster.api.context import Files, NodeLinks, Process, Services, ShutdownRequest
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -120,7 +120,7 @@ def works_here(replica: MemoryReplica) -> None:
 
 
 @pytest.fixture
-def orders() -> list[ShutdownOrder]:
+def orders() -> list[ShutdownRequest]:
     return []
 
 
@@ -132,7 +132,7 @@ async def feed(scope: Any, receive: Any, send: Any) -> None:
 
 
 @pytest.fixture
-def services(replica: MemoryReplica, orders: list[ShutdownOrder], tmp_path: Path) -> Services:
+def services(replica: MemoryReplica, orders: list[ShutdownRequest], tmp_path: Path) -> Services:
     return Services(
         replica=replica,
         heartbeats=DirectHeartbeats(replica),

@@ -44,7 +44,7 @@ OVER = {"Bearer revoked-secret", "Bearer expired-secret"}
 
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=str)
-async def test_every_endpoint_lets_in_exactly_the_tokens_that_are_good_for_it(
+async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
     endpoint: Endpoint, door: httpx.AsyncClient, guarded: Services
 ) -> None:
     path = endpoint.template.format(**KNOWN)
@@ -91,7 +91,7 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClien
     assert await ask(file, good) == (401, "token_over")
 
 
-async def test_a_node_that_hears_of_no_leader_trusts_what_it_knows_for_an_hour(replica: MemoryReplica) -> None:
+async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryReplica) -> None:
     replica.run(
         CreateToken("short", Scope.READ, sha("short-secret"), expires_in_ms=60_000),
         CreateToken("long", Scope.READ, sha("long-secret")),
@@ -140,7 +140,7 @@ async def test_a_token_that_a_node_does_not_know_before_it_has_caught_up_may_be_
 async def test_a_stream_ends_when_its_token_does(
     guarded: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringrift_cluster.api.routing.LOOK_S", 0.0)
+    monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
     replica.run(CreateToken("reader", Scope.READ, sha("reader-secret")))
     before = replica.machine.state.cluster.event_seq
     async with httpx.AsyncClient(
@@ -196,7 +196,7 @@ async def test_a_follower_without_the_configured_token_knows_those_of_the_log(se
             assert (answer.status_code, answer.json()["code"]) == (503, "not_ready")
 
 
-async def test_a_node_to_which_somebodys_token_was_given_takes_it_for_what_it_is(
+async def test_node_configured_with_a_user_token_keeps_the_token_scope(
     services: Services, replica: MemoryReplica
 ) -> None:
     replica.run(CreateToken("me", Scope.SUBMIT, sha("me-secret")))
@@ -208,7 +208,7 @@ async def test_a_node_to_which_somebodys_token_was_given_takes_it_for_what_it_is
         assert (await door.get("/status", headers=bearer("me"))).json()["code"] == "token_over"
 
 
-async def test_a_token_whose_time_has_come_is_refused_before_the_clock_gets_to_it(
+async def test_expired_token_is_rejected_before_the_cluster_clock_advances(
     guarded: Services, replica: MemoryReplica, door: httpx.AsyncClient
 ) -> None:
     replica.run(CreateToken("brief", Scope.READ, sha("brief-secret"), expires_in_ms=500))

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.protocol.http_ranges import admit_range
+from ringrift_cluster.protocol.http_ranges import validate_range
 from tests.support.memory_replica import MemoryReplica
 
 DEEP = 100_000
@@ -53,7 +53,7 @@ PACKED = {"content-type": "application/msgpack"}
         ),
     ],
 )
-async def test_a_body_that_means_no_good_is_refused(
+async def test_malformed_body_is_rejected(
     headers: dict[str, str], body: bytes, client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
@@ -99,7 +99,7 @@ async def test_packed_bodies_are_refused_alike(
         ),
     ],
 )
-async def test_a_query_that_means_no_good_is_refused(query: str, client: httpx.AsyncClient) -> None:
+async def test_malformed_query_is_rejected(query: str, client: httpx.AsyncClient) -> None:
     answer = await client.get(f"/work?{query}")
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
 
@@ -128,7 +128,7 @@ async def test_of_two_keys_of_one_name_in_a_body_the_last_one_counts(
         "/work/%ff%fe",
     ],
 )
-async def test_no_path_leads_out_of_the_node(path: str, client: httpx.AsyncClient, tmp_path: Path) -> None:
+async def test_path_traversal_is_rejected(path: str, client: httpx.AsyncClient, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("nobody reads this")
     answer = await client.get(path)
     assert answer.status_code in (400, 404)
@@ -173,9 +173,9 @@ class TestRanges:
         else:
             assert len(answer.content) == length
 
-    async def test_two_range_headers_are_none(self) -> None:
+    async def test_duplicate_range_headers_are_ignored(self) -> None:
         headers = [(b"range", b"bytes=0-1"), (b"range", b"bytes=2-3"), (b"host", b"x")]
-        admit_range(headers, 10, "it")
+        validate_range(headers, 10, "it")
         assert headers == [(b"host", b"x")]
 
 

@@ -83,7 +83,7 @@ OTHERS: list[Command] = [
 
 
 @pytest.mark.parametrize("command", OTHERS, ids=lambda c: str(c.__struct_config__.tag))
-async def test_a_node_speaks_for_itself_alone(
+async def test_node_can_act_only_on_its_own_behalf(
     command: Command, door: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
@@ -126,7 +126,7 @@ async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(door: httpx.Async
         assert (await proposed(door, "node", join)).status_code == status
 
 
-async def test_what_an_object_store_holds_is_said_by_nodes_with_access_alone(
+async def test_only_nodes_with_access_can_report_object_store_contents(
     door: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     digest, peer = "ab" * 32, replica.machine.state.peers["gpu-1"]

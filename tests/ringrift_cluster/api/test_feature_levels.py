@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from ringrift_cluster.api.feature_levels import ASKED
+from ringrift_cluster.api.feature_levels import FEATURE_NAMES
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ResumeGauntlet
@@ -26,12 +26,15 @@ GAMES = {"game_id": "g1", "wins_a": 1, "wins_b": 1}
 CHAINED = {"work_id": "c", "work_type": "x", "inputs": [{"name": "games", "work": "sp-1"}]}
 ASKS = {
     "/work/add": (CHAINED, "sp-1"),
-    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, ASKED[VoidNodeMatches]),
-    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, ASKED[StartPlan]),
-    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, ASKED[StartPlan]),
-    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, ASKED[StartSearch]),
-    "/cmaes/report": ({"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1}, ASKED[StartSearch]),
-    "/cmaes/cancel": ({"search_id": "s"}, ASKED[StartSearch]),
+    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, FEATURE_NAMES[VoidNodeMatches]),
+    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, FEATURE_NAMES[StartPlan]),
+    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, FEATURE_NAMES[StartPlan]),
+    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, FEATURE_NAMES[StartSearch]),
+    "/cmaes/report": (
+        {"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1},
+        FEATURE_NAMES[StartSearch],
+    ),
+    "/cmaes/cancel": ({"search_id": "s"}, FEATURE_NAMES[StartSearch]),
 }
 
 
@@ -67,7 +70,7 @@ async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx
     assert RAISE_LEVEL in (await client.get("/settings/schedule")).json()["detail"]
 
 
-def test_every_later_command_that_a_request_can_cause_has_words() -> None:
+def test_every_gated_command_has_a_description() -> None:
     of_the_leader = {ResumeGauntlet, RefuseModel, ForfeitMatch, BeginGeneration, EndRound, RecordRating, AddWork3}
     of_agents = {ReportOrphans, ReportCheckpointProblem}
-    assert FEATURE_LEVELS.keys() == ASKED.keys() | of_the_leader | of_agents | {AddWork2}
+    assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}

@@ -12,14 +12,14 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.client import AsyncClient, NewWork
 from ringrift_cluster.client.paths import OF_WORK, PAGES, path_of
-from ringrift_cluster.compat.paths import GONE
+from ringrift_cluster.compat.paths import REMOVED_PATHS
 from tests.support.endpoints import ENDPOINTS
 
 TABLES = ("work", "jobs", "peers", "settings", "models", "manifest", "artifacts")
 
 
-async def test_every_page_that_a_name_can_hide_behind_is_known() -> None:
-    served = {one.path for one in ENDPOINTS if one.method == "GET"} | set(GONE)
+async def test_all_routes_that_can_shadow_a_name_are_known() -> None:
+    served = {one.path for one in ENDPOINTS if one.method == "GET"} | set(REMOVED_PATHS)
     below = [path[1:].partition("/") for path in served if "{" not in path]
     assert {(table, name) for table, _, name in below if table in TABLES and name} == {
         ("work", name) for name in OF_WORK
@@ -57,6 +57,6 @@ async def test_a_proxy_that_makes_one_slash_of_two_hides_no_item(services: Servi
             assert (await cluster.work(name)).work.work == name
 
 
-async def test_a_name_with_signs_of_an_address_stays_a_name() -> None:
+async def test_name_with_url_special_characters_is_preserved() -> None:
     assert path_of("work", "a?b#c%d e") == "/work/a%3Fb%23c%25d%20e"
     assert path_of("settings", "config/hex8_2p") == "/settings/config/hex8_2p"

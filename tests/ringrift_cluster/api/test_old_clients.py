@@ -12,7 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from statemachine.work.queue import HEARD_MS
+from statemachine.work.queue import WORKER_ACTIVE_MS
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")
@@ -112,7 +112,7 @@ async def test_selfplay_that_is_started_the_old_way_is_played_by_the_program_of_
 ) -> None:
     program = Template(argv=("play", "{games}", "{engine}"), needs=Needs(gpus=1))
     replica.run(ChangeSetting("template/selfplay", settings_codec.encode(program)))
-    replica.tick(HEARD_MS + 1)
+    replica.tick(WORKER_ACTIVE_MS + 1)
     asked = {"board_type": "hex8", "num_players": 2, "num_games": 7, "engine_mode": "mcts", "engine_extra_args": None}
     work = (await client.post("/selfplay/start", json=asked)).json()["work_id"]
     row = replica.machine.state.work[work]

@@ -102,7 +102,7 @@ async def document(client: httpx.AsyncClient) -> dict[str, Any]:
     return found
 
 
-async def test_the_document_is_whole_for_all_who_ask_at_once(client: httpx.AsyncClient) -> None:
+async def test_concurrent_requests_get_the_complete_document(client: httpx.AsyncClient) -> None:
     answers = await asyncio.gather(*(client.get("/openapi.json") for _ in range(4)))
     assert len({answer.content for answer in answers}) == 1
     assert "Work" in answers[0].json()["components"]["schemas"]
@@ -174,7 +174,7 @@ def test_the_example_of_an_answer_has_the_type_of_the_answer(endpoint: Endpoint)
 
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=str)
-async def test_every_route_answers_as_it_says(endpoint: Endpoint, client: httpx.AsyncClient) -> None:
+async def test_every_route_responds_as_documented(endpoint: Endpoint, client: httpx.AsyncClient) -> None:
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example) if endpoint.bodies else b""
     answer = await client.request(endpoint.method, path, content=body)

@@ -8,7 +8,7 @@ import httpx
 import msgspec
 import pytest
 
-from executors.agent.interactive.play import TooManyPlayed
+from executors.agent.interactive.play import TooManyPlayRequests
 from executors.engines.protocol import BadMove, NoTurn, Turn
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.games import Played
@@ -45,7 +45,7 @@ async def test_a_model_is_named_as_people_name_it_and_answers_with_the_whole_gam
     [
         (BadMove("column 4 is full"), 422, "bad_move", "column 4 is full"),
         (NoTurn("ValueError: no such layer"), 422, "not_played", "ValueError: no such layer"),
-        (TooManyPlayed("2-models"), 429, "busy", "2-models"),
+        (TooManyPlayRequests("2-models"), 429, "busy", "2-models"),
         (TimeoutError(), 503, "saturated", ""),
     ],
 )
@@ -70,7 +70,7 @@ async def test_a_model_that_does_not_answer_says_why(
         ({"config": CONFIG, "moves": ["a"] * 5001}, 400, "5000"),
     ],
 )
-async def test_what_nobody_can_answer_is_refused(
+async def test_unserviceable_move_request_is_rejected(
     client: httpx.AsyncClient, body: dict[str, object], status: int, said: str
 ) -> None:
     answer = await client.post("/games/play", json=body)

@@ -12,7 +12,7 @@ from ringrift_cluster.api.context import Services
     ("status", "body", "found"),
     [(200, '{"node_id": "gpu-1"}', True), (200, '{"node_id": "gpu-2"}', False), (503, "{}", False), (200, "[", False)],
 )
-async def test_a_peer_answers_when_it_says_its_own_name_at_its_own_address(
+async def test_probe_succeeds_when_the_peer_reports_the_expected_name(
     client: httpx.AsyncClient, services: Services, status: int, body: str, found: bool
 ) -> None:
     asked: list[str] = []

@@ -52,13 +52,13 @@ def problem_of(answer: httpx.Response) -> ProblemDocument:
     return found
 
 
-def test_every_code_of_the_law_is_in_the_table() -> None:
-    assert {code: problems.TABLE[code].status for code in Code} == CODE_STATUS
+def test_every_state_machine_error_code_is_in_the_table() -> None:
+    assert {code: problems.ERROR_KINDS[code].status for code in Code} == CODE_STATUS
 
 
 def test_every_replica_error_is_in_the_table() -> None:
     assert set(problems.REPLICA_CODES) == set(rp.ReplicaError.__subclasses__()) == set(REPLICA_STATUS)
-    assert set(problems.REPLICA_CODES.values()) <= set(problems.TABLE)
+    assert set(problems.REPLICA_CODES.values()) <= set(problems.ERROR_KINDS)
 
 
 def test_a_code_of_a_newer_release_is_told_as_a_conflict() -> None:
@@ -67,7 +67,7 @@ def test_a_code_of_a_newer_release_is_told_as_a_conflict() -> None:
 
 
 @pytest.mark.parametrize("kind", REPLICA_STATUS, ids=lambda kind: kind.__name__)
-async def test_a_replica_error_leaves_with_its_status_and_sentence(
+async def test_replica_error_is_returned_with_its_status_and_message(
     kind: type[rp.ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.refusing = kind("the reason, in a sentence")
@@ -79,7 +79,7 @@ async def test_a_replica_error_leaves_with_its_status_and_sentence(
 
 
 @pytest.mark.parametrize("kind", [rp.NoLeader, rp.Busy, rp.Stale])
-async def test_what_passes_by_itself_says_when_to_come_back(
+async def test_transient_errors_specify_when_to_retry(
     kind: type[rp.ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.refusing = kind("later")
@@ -99,7 +99,7 @@ async def test_a_node_that_does_not_lead_names_the_leader_and_its_address(
     assert (leader.node_id, leader.address) == ("b", "http://10.0.0.2:8770")
 
 
-async def test_a_refusal_of_the_law_leaves_with_its_own_code(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_state_machine_rejection_keeps_its_error_code(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     replica.run(PauseCluster(paused=True, reason="power work"))
     answer = await client.post("/work/claim", json={"node_id": "w-1"})
     assert answer.status_code == 423
@@ -131,7 +131,7 @@ async def test_a_wrong_method_is_answered_with_the_right_ones(
 
 
 @pytest.mark.parametrize("path", ["/progress", "/work/sp-9"])
-async def test_a_mistake_of_this_node_is_told_without_its_insides(path: str, services: Services) -> None:
+async def test_internal_error_does_not_leak_details(path: str, services: Services) -> None:
     class Broken(MemoryReplica):
         async def read(self, *args: object, **more: object) -> rp.Read[object]:  # type: ignore[override]
             raise RuntimeError("a secret of the inside")
@@ -181,15 +181,15 @@ async def test_a_bad_query_names_the_parameter(query: str, field: str, client: h
     assert field in problem_of(answer).detail
 
 
-async def test_what_is_no_json_at_all_is_refused(client: httpx.AsyncClient) -> None:
+async def test_invalid_json_is_rejected(client: httpx.AsyncClient) -> None:
     for content in (b"", b"{", b"\xff\xfe", b'{"work_type": "\xed\xa0\x80"}'):
         answer = await client.post("/work/add", content=content)
         assert (answer.status_code, problem_of(answer).code) == (400, "invalid"), content
 
 
-async def test_the_table_can_be_read_where_the_types_point(client: httpx.AsyncClient) -> None:
+async def test_problem_type_urls_lead_to_the_error_table(client: httpx.AsyncClient) -> None:
     listed = (await client.get("/problems")).json()["problems"]
-    assert {row["code"] for row in listed} == {str(code) for code in problems.TABLE}
+    assert {row["code"] for row in listed} == {str(code) for code in problems.ERROR_KINDS}
     one = (await client.get("/problems/stale_fence")).json()
     assert one["status"] == 409
     assert (await client.get("/problems/none")).status_code == 404

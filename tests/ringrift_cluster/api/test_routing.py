@@ -79,7 +79,7 @@ async def test_names_of_the_path_and_the_query_are_given_and_a_stream_ends_with_
     assert "loud" in wrong.json()["detail"]
 
 
-async def test_a_parameter_that_no_route_can_be_given_is_a_mistake_of_its_author() -> None:
+async def test_unsupported_route_parameter_is_a_programming_error() -> None:
     async def one(call: CurrentCall, number: int) -> Cage:
         raise AssertionError("it is not asked")
 

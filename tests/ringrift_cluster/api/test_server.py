@@ -47,7 +47,7 @@ async def test_events_arrive_while_the_stream_is_open(served: httpx.AsyncClient,
             assert json.loads(await anext(seen))["key"] == f"live-{number}"
 
 
-async def test_a_reader_that_goes_away_frees_its_place(served: httpx.AsyncClient, services: Services) -> None:
+async def test_client_disconnect_frees_its_stream_slot(served: httpx.AsyncClient, services: Services) -> None:
     async with served.stream("GET", "/events?since=-1&follow=true"):
         assert services.load.streams == 1
     async with asyncio.timeout(10):

@@ -19,9 +19,9 @@ from itertools import islice
 from typing import Any
 from unittest import mock
 
-from ringrift_cluster.autoscaler.costs import RentalCosts, spent
-from ringrift_cluster.autoscaler.policy import Offer, facts_of
-from ringrift_cluster.autoscaler.provider import Present, ProviderFailed, SoldOut, Wanted
+from ringrift_cluster.autoscaler.costs import RentalCosts, rental_costs
+from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
+from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed, ProviderInstance, SoldOut
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -78,7 +78,7 @@ class Cloud:
     world: World
     faults: bool = True
     machines: list[Rented] = field(default_factory=list)
-    asked: list[Wanted] = field(default_factory=list)
+    asked: list[LaunchRequest] = field(default_factory=list)
     #: Machines that the autoscaler tried to terminate but did not create.
     wronged: list[str] = field(default_factory=list)
     strangers: tuple[str, ...] = ()
@@ -94,9 +94,9 @@ class Cloud:
     async def types(self) -> list[Offer]:
         if self.odds(0.05):
             raise ProviderFailed("no types today")
-        return [Offer(name, cents, facts_of(4, 16)) for name, cents in PRICES.items()]
+        return [Offer(name, cents, build_peer_facts(4, 16)) for name, cents in PRICES.items()]
 
-    async def list(self) -> list[Present]:
+    async def list(self) -> list[ProviderInstance]:
         if self.odds(0.02):
             await asyncio.sleep(60.0)
             raise ProviderFailed("`list` did not end within 60 s")
@@ -106,11 +106,11 @@ class Cloud:
         if self.odds(0.03):
             return []
         as_of = self.world.now - (self.world.between(0.0, LATE_S) if self.odds(0.5) else 0.0)
-        found = [Present(one.name, str(one.number)) for one in self.machines if one.began <= as_of < one.ended]
-        found = [one for one in found if not self.odds(0.1)] + [Present(name, name) for name in self.strangers]
+        found = [ProviderInstance(one.name, str(one.number)) for one in self.machines if one.began <= as_of < one.ended]
+        found = [one for one in found if not self.odds(0.1)] + [ProviderInstance(name, name) for name in self.strangers]
         return found + found[:1] if self.odds(0.1) else found
 
-    async def create(self, wanted: Wanted) -> Present:
+    async def create(self, wanted: LaunchRequest) -> ProviderInstance:
         self.asked.append(wanted)
         self.on_create()
         if self.odds(0.1):
@@ -131,9 +131,9 @@ class Cloud:
             await asyncio.sleep(1800.0)
             raise ProviderFailed("`create` did not end within 1800 s")
         await asyncio.sleep(self.world.between(1.0, 600.0))
-        return Present(made.name, str(made.number))
+        return ProviderInstance(made.name, str(made.number))
 
-    async def destroy(self, machine: Present) -> None:
+    async def destroy(self, machine: ProviderInstance) -> None:
         if machine.name in self.strangers:
             self.wronged.append(machine.name)
         if self.odds(0.1):
@@ -227,7 +227,7 @@ class Site:
         """Let virtual time pass."""
         until = self.world.now + hours * HOUR_S
         step = mock.patch("statemachine.cluster.control.MAX_STEP_MS", int(STEP_S * 1000))
-        with step, mock.patch("ringrift_cluster.autoscaler.runner.IDLE_S", STEP_S / 2):
+        with step, mock.patch("ringrift_cluster.autoscaler.runner.CHECK_INTERVAL_S", STEP_S / 2):
             try:
                 while self.world.now < until:
                     self.world.run_until(self.world.now + STEP_S)
@@ -297,7 +297,7 @@ class Site:
         if len(running) > self.policy.max_nodes + len(unknown):
             raise Broken(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
         if self.world.rng.random() < 0.05:
-            self._check_costs(spent(state.rentals, state.now_ms))
+            self._check_costs(rental_costs(state.rentals, state.now_ms))
         names = [one.name for one in running]
         if len(set(names)) < len(names):
             raise Broken("a machine was made twice")

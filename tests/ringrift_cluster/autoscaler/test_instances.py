@@ -7,16 +7,16 @@ import pytest
 from hypothesis import strategies
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, spent, updated
+from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, rental_costs, update_rentals
 from ringrift_cluster.autoscaler.instances import (
-    NOTICE_MS,
+    DRAIN_DEADLINE_MS,
     Destroy,
     DrainNode,
-    Gone,
-    Present,
     ProviderCall,
-    Write,
-    found_by_name,
+    ProviderInstance,
+    RemoveMachine,
+    UpdateMachine,
+    group_by_name,
     next_step,
     obstacle,
 )
@@ -31,7 +31,7 @@ from tests.support.state_machine import Cluster, bound, digest_of, given, item, 
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
 ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
-HERE = (Present("r", "i-1"),)
+HERE = (ProviderInstance("r", "i-1"),)
 
 
 def step(cluster: Cluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool):
@@ -46,22 +46,22 @@ def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     assert step(cluster) == DrainNode(reason, 0)
     cluster.do(DrainPeer("r", True))
     assert step(cluster) is None
-    assert step(cluster, hurry=True) == DrainNode(reason, NOTICE_MS)
-    cluster.do(DrainPeer("r", True, deadline_ms=NOTICE_MS))
+    assert step(cluster, hurry=True) == DrainNode(reason, DRAIN_DEADLINE_MS)
+    cluster.do(DrainPeer("r", True, deadline_ms=DRAIN_DEADLINE_MS))
     assert step(cluster, hurry=True) is None
 
 
-def test_a_voter_does_not_end_even_when_an_operator_gives_it_back():
+def test_voter_is_not_terminated_even_on_operator_request():
     cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).after(600_000)
     reason = obstacle(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
     assert step(cluster) == DrainNode(reason, 0)
 
 
-def test_what_is_given_back_is_destroyed_before_it_counts_as_gone():
+def test_terminating_machine_is_destroyed_before_it_counts_as_gone():
     cluster = given().after(HOUR_MS)
-    assert step(cluster, there=(), gone=True) == Destroy((Present("r", "i-1"),))
-    assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == Gone()
+    assert step(cluster, there=(), gone=True) == Destroy((ProviderInstance("r", "i-1"),))
+    assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == RemoveMachine()
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy")) is None, "it still runs"
 
 
@@ -75,37 +75,47 @@ def test_destroy_is_called_again_while_the_machine_is_there(ended_ms_ago, failur
 
 
 def test_a_machine_that_its_provider_renames_is_known_by_its_id():
-    listed = [Present("RENTED_R", "i-1"), Present("", "i-2"), Present("r2", "i-1"), Present("r", "i-9")]
-    found = found_by_name(listed, {"r": MACHINE, "r2": Machine()})
-    assert found == {"r": (Present("RENTED_R", "i-1"), Present("r", "i-9")), "r2": (Present("r2", "i-1"),)}
-    assert step(given(), MACHINE, (Present("r", "i-9", "10.0.0.9"),)) == Write(
+    listed = [
+        ProviderInstance("RENTED_R", "i-1"),
+        ProviderInstance("", "i-2"),
+        ProviderInstance("r2", "i-1"),
+        ProviderInstance("r", "i-9"),
+    ]
+    found = group_by_name(listed, {"r": MACHINE, "r2": Machine()})
+    assert found == {
+        "r": (ProviderInstance("RENTED_R", "i-1"), ProviderInstance("r", "i-9")),
+        "r2": (ProviderInstance("r2", "i-1"),),
+    }
+    assert step(given(), MACHINE, (ProviderInstance("r", "i-9", "10.0.0.9"),)) == UpdateMachine(
         replace(MACHINE, provider_id="i-9", address="10.0.0.9")
     )
 
 
 @hypothesis.given(strategies.lists(strategies.integers(1, 200), min_size=1, max_size=6), strategies.integers(1, 9_999))
-def test_a_machine_costs_the_same_however_often_it_was_looked_at(minutes, cents):
+def test_cost_is_independent_of_polling_frequency(minutes, cents):
     cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000))))
     rentals, state = Rentals(), cluster.state
     for count in minutes:
-        rentals = updated(rentals, state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": cents}))
+        rentals = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": cents}))
         state.cluster = replace(state.cluster, clock_ms=state.now_ms + count * 60_000)
-    gone = updated(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
+    gone = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
     exact = -(-cents * sum(minutes) // 60)
     assert gone.machines["r"].gone
-    assert spent(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
-    assert spent(gone, state.now_ms) == RentalCosts(0, exact, exact)
-    assert spent(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
+    assert rental_costs(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
+    assert rental_costs(gone, state.now_ms) == RentalCosts(0, exact, exact)
+    assert rental_costs(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
 
 
 def test_a_price_that_rises_counts_from_then_on():
     cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000))))
-    rentals = updated(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
+    rentals = update_rentals(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
     cluster.after(HOUR_MS)
     for price in (30, 20):
-        rentals = updated(rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price}))
+        rentals = update_rentals(
+            rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price})
+        )
     cluster.after(HOUR_MS)
-    assert spent(rentals, cluster.now_ms).day == 40
+    assert rental_costs(rentals, cluster.now_ms).day == 40
     assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
 
 
@@ -161,7 +171,7 @@ def test_a_free_machine_keeps_its_games_whatever_the_budget():
     assert step(cluster.after(COPY_MS, beating=["r"]), free, hurry=True) is None
 
 
-def test_a_node_that_falls_silent_while_it_is_given_back_is_kept_until_it_is_retired_or_gone():
+def test_unreachable_terminating_node_is_kept_until_retired_or_gone():
     cluster = holding().after(2_000, beating=["r"])
     assert step(cluster.after(60_000)) is None
     assert step(cluster.after(180_000)) is None

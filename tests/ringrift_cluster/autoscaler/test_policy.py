@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory, decide, facts_of
+from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory, build_peer_facts, decide
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
@@ -16,9 +16,9 @@ from statemachine.types import Needs, VoterInfo
 from tests.support.messages import numbers_in
 from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
 
-CPU = Offer("cpu", 5, facts_of(4, 16))
-BIG = Offer("big", 9, facts_of(16, 64))
-GPU = Offer("gpu", 70, facts_of(8, 64, 1, 24))
+CPU = Offer("cpu", 5, build_peer_facts(4, 16))
+BIG = Offer("big", 9, build_peer_facts(16, 64))
+GPU = Offer("gpu", 70, build_peer_facts(8, 64, 1, 24))
 OFFERS = (GPU, BIG, CPU)
 POLICY = Autoscaling(enabled=True, budget_cents=1_000)
 HOUR_MS = 3_600_000
@@ -126,7 +126,7 @@ def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats()
     ],
     ids=["the last ones", "a voter", "the only holder of a file", "not rented"],
 )
-def test_some_machines_are_never_given_back(kept):
+def test_protected_machines_are_never_terminated(kept):
     assert not decided(kept, idle_ms=10 * HOUR_MS).end
 
 
@@ -148,14 +148,14 @@ def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_nod
 
 
 @pytest.mark.parametrize(("failures", "rent"), [({}, 2), ({"cpu": 0}, 3), ({"cpu": 1}, 1), ({"cpu": 2}, 0)])
-def test_a_type_whose_machines_do_not_join_is_left_alone_after_the_second(failures, rent):
+def test_machine_type_is_suspended_after_two_join_failures(failures, rent):
     policy = replace(POLICY, types=("cpu",))
     found = decided(site(90), policy, rentals=Rentals(failures=failures))
     assert types(found) == ["cpu"] * rent
     assert rent or "cpu" in found.because
 
 
-def test_a_month_that_is_paid_rents_nothing_and_gives_back_until_the_rest_is_enough():
+def test_exhausted_monthly_budget_stops_renting_and_scales_down():
     cluster = site(90, None, *(rented(f"r{n}", cents=50) for n in range(4)), *(node(f"r{n}") for n in range(4)))
     cluster.after(10 * 60_000, beating=["n0", "n1", *(f"r{n}" for n in range(4))])
     policy = replace(POLICY, month_budget_cents=1_000)

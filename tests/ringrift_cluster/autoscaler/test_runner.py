@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import runner as scaling_runner
-from ringrift_cluster.autoscaler.instances import Present
-from ringrift_cluster.autoscaler.policy import Offer, facts_of
-from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed, SoldOut, Wanted
+from ringrift_cluster.autoscaler.instances import ProviderInstance
+from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
+from ringrift_cluster.autoscaler.provider import LaunchRequest, Provider, ProviderFailed, SoldOut
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.supervise import TaskReport
@@ -35,13 +35,13 @@ class Cloud:
     """A provider that never creates two machines with the same name."""
 
     def __init__(self) -> None:
-        self.machines: dict[str, Present] = {}
-        self.created: list[Wanted] = []
+        self.machines: dict[str, ProviderInstance] = {}
+        self.created: list[LaunchRequest] = []
         self.sold_out: set[str] = set()
         #: Machines that `list` omits.
         self.hidden: set[str] = set()
         #: Additional machines with duplicate names.
-        self.twins: list[Present] = []
+        self.twins: list[ProviderInstance] = []
         #: Number of `destroy` calls, and whether `destroy` has no effect.
         self.destroyed, self.immortal = 0, False
         #: If set, `create` reports a failure but creates the machine.
@@ -50,23 +50,23 @@ class Cloud:
         self.silent = False
 
     async def types(self) -> list[Offer]:
-        return [Offer("small", 5, facts_of(4, 16)), Offer("large", 9, facts_of(16, 64))]
+        return [Offer("small", 5, build_peer_facts(4, 16)), Offer("large", 9, build_peer_facts(16, 64))]
 
-    async def list(self) -> list[Present]:
+    async def list(self) -> list[ProviderInstance]:
         return [one for name, one in self.machines.items() if name not in self.hidden] + self.twins
 
-    async def create(self, wanted: Wanted) -> Present:
+    async def create(self, wanted: LaunchRequest) -> ProviderInstance:
         if wanted.type in self.sold_out:
             raise SoldOut("zone exhausted")
         self.created.append(wanted)
-        made = self.machines.setdefault(wanted.name, Present(wanted.name, f"i-{len(self.machines)}"))
+        made = self.machines.setdefault(wanted.name, ProviderInstance(wanted.name, f"i-{len(self.machines)}"))
         if self.silent:
             await asyncio.Event().wait()
         if self.lies:
             raise ProviderFailed("the connection was closed")
         return made
 
-    async def destroy(self, machine: Present) -> None:
+    async def destroy(self, machine: ProviderInstance) -> None:
         self.destroyed += 1
         if machine in self.twins:
             self.twins.remove(machine)
@@ -116,7 +116,7 @@ async def test_a_machine_is_in_the_log_before_it_is_made_and_with_its_id_afterwa
     await site.poll()
     ((name, machine),) = site.machines.items()
     assert (machine.rented.type, machine.provider_id) == ("small", "i-0")
-    assert site.cloud.created == [Wanted(name, "small", ("a=h:1/2",))]
+    assert site.cloud.created == [LaunchRequest(name, "small", ("a=h:1/2",))]
     assert "small" in site.report.does
     assert {5, 20} <= numbers_in(site.report.does)
 
@@ -135,7 +135,7 @@ async def test_a_new_leader_goes_on_with_what_the_last_one_began():
 @pytest.mark.parametrize(
     ("policy", "place"), [({"enabled": False}, {}), ({"dry_run": True}, {}), ({}, {"dry_run": True})]
 )
-async def test_without_leave_it_only_says_what_it_would_do(policy, place):
+async def test_disabled_autoscaler_only_recommends(policy, place):
     site = Site(**policy)
     scaler = site.another(**place)
     await site.poll(scaler)
@@ -154,7 +154,7 @@ async def test_a_type_that_is_sold_out_makes_room_for_the_next_cheapest():
 
 async def test_an_idle_silent_machine_is_given_back_and_no_other():
     site = Site()
-    site.cloud.machines["theirs"] = Present("theirs")
+    site.cloud.machines["theirs"] = ProviderInstance("theirs")
     await site.poll()
     (name,) = site.machines
     site.replica.run(node(name), *(CancelWork(f"w{n}") for n in range(20)))
@@ -163,7 +163,7 @@ async def test_an_idle_silent_machine_is_given_back_and_no_other():
     assert name not in site.replica.machine.state.peers
 
 
-async def test_a_machine_that_its_provider_took_back_leaves_the_log():
+async def test_preempted_machine_is_removed_from_the_state():
     site = Site()
     await site.poll()
     site.cloud.machines.clear()
@@ -187,7 +187,7 @@ async def test_a_provider_that_answers_nonsense_or_fails_is_quoted(tmp_path: Pat
 
 
 async def test_a_changed_setting_is_looked_at_without_delay(monkeypatch):
-    monkeypatch.setattr(scaling_runner, "IDLE_S", 0.0)
+    monkeypatch.setattr(scaling_runner, "CHECK_INTERVAL_S", 0.0)
     site = Site(enabled=False)
     running = asyncio.create_task(site.another(look_s=3600.0).run(site.report))
     while not site.report.rounds:
@@ -226,14 +226,14 @@ async def test_the_shipped_provider_says_what_it_has(monkeypatch: pytest.MonkeyP
     provider = Provider((sys.executable, str(Path(__file__).parents[3] / "deploy" / "providers" / "local.py")))
     assert [offer.type for offer in await provider.types()] == ["local-1", "local-2"]
     assert await provider.list() == []
-    await provider.destroy(Present("gone"))
+    await provider.destroy(ProviderInstance("gone"))
     folder = tmp_path / "rented-1"
     folder.mkdir()
     node = await asyncio.create_subprocess_exec(sys.executable, "-c", "input()", str(folder), stdin=-1)
     (folder / "pid").write_text(str(node.pid))
     # `fleet update` logs in to machines that have an address.
-    assert await provider.list() == [Present("rented-1", "rented-1", "")]
-    await provider.destroy(Present("rented-1"))
+    assert await provider.list() == [ProviderInstance("rented-1", "rented-1", "")]
+    await provider.destroy(ProviderInstance("rented-1"))
     assert await node.wait()
     assert not folder.exists()
 
@@ -307,7 +307,10 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
 @pytest.mark.parametrize("name", ["rented-memory-0badcafe", "rented-0badcafe"])
 async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_an_operator_says_so(name):
     site = Site(pending_per_node=100)
-    site.cloud.machines |= {name: Present(name, "7"), "rented-other-1": Present("rented-other-1", "8")}
+    site.cloud.machines |= {
+        name: ProviderInstance(name, "7"),
+        "rented-other-1": ProviderInstance("rented-other-1", "8"),
+    }
     await site.poll(times=100, each_ms=MINUTE_MS)
     assert list(site.cloud.machines) == [name, "rented-other-1"]
     state = site.replica.machine.state
@@ -322,7 +325,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert "unknown_machines" not in {alarm.kind for alarm in alarms(state)}
 
 
-async def test_a_destroy_that_ends_nothing_is_repeated_and_an_alarm():
+async def test_ineffective_destroy_is_retried_and_raises_an_alert():
     site = Site()
     await site.poll()
     (name,) = site.machines
@@ -341,11 +344,11 @@ async def test_a_destroy_that_ends_nothing_is_repeated_and_an_alarm():
     assert name in site.report.does
 
 
-async def test_all_machines_of_one_name_cost_and_end():
+async def test_machines_with_duplicate_names_are_all_charged_and_terminated():
     site = Site()
     await site.poll()
     (name,) = site.machines
-    site.cloud.twins = [Present(name, "i-twin")]
+    site.cloud.twins = [ProviderInstance(name, "i-twin")]
     await site.poll(times=2)
     assert all(value in site.report.does for value in (name, "i-0", "i-twin"))
     assert site.scaler.decision is not None
@@ -360,7 +363,7 @@ async def test_all_machines_of_one_name_cost_and_end():
 
 async def test_an_old_machine_without_a_clusters_id_in_its_name_goes_on():
     site = Site()
-    site.cloud.machines["rented-1f"] = Present("rented-1f", "i-old")
+    site.cloud.machines["rented-1f"] = ProviderInstance("rented-1f", "i-old")
     old = Machine(provider_id="i-old", rented=Rented("small", 5, 1))
     site.replica.run(setting("machine/rented-1f", old))
     site.join("rented-1f")
@@ -371,15 +374,15 @@ async def test_an_old_machine_without_a_clusters_id_in_its_name_goes_on():
 @pytest.mark.parametrize(
     ("printed", "found"),
     [
-        ('[{"name": "r", "id": 17, "extra": {}}]', [Present("r", "17")]),
+        ('[{"name": "r", "id": 17, "extra": {}}]', [ProviderInstance("r", "17")]),
         (
             '[notice] a new version is out\nI 01-02 [x]\n[{"name": "r"},\n {"name": null, "id": 8}]\n',
-            [Present("r"), Present("", "8")],
+            [ProviderInstance("r"), ProviderInstance("", "8")],
         ),
-        ('[{"name": "r", "address": null}]', [Present("r")]),
+        ('[{"name": "r", "address": null}]', [ProviderInstance("r")]),
     ],
 )
-async def test_harmless_oddities_of_an_answer_are_taken(tmp_path: Path, printed: str, found: list[Present]):
+async def test_harmless_oddities_of_an_answer_are_taken(tmp_path: Path, printed: str, found: list[ProviderInstance]):
     assert await Provider((*said(tmp_path, printed),)).list() == found
 
 
@@ -399,17 +402,17 @@ async def test_an_answer_that_cannot_be_used_is_named(tmp_path: Path, printed: s
 
 
 async def test_destroy_may_print_anything(tmp_path: Path):
-    await Provider(said(tmp_path, "instance 17 [terminated]")).destroy(Present("r"))
+    await Provider(said(tmp_path, "instance 17 [terminated]")).destroy(ProviderInstance("r"))
 
 
-async def test_a_type_that_is_named_twice_costs_as_much_as_the_dearest(tmp_path: Path):
+async def test_duplicate_machine_type_uses_the_highest_price(tmp_path: Path):
     printed = ", ".join(f'{{"type": "a", "price_per_hour": {price}}}' for price in (0.5, 0.9, 0.7))
     assert [(one.type, one.cents) for one in await Provider(said(tmp_path, f"[{printed}]")).types()] == [("a", 90)]
 
 
 async def test_a_provider_can_say_that_it_made_nothing(tmp_path: Path):
     with pytest.raises(SoldOut, match="no L4 in any zone"):
-        await Provider(said(tmp_path, '{"sold_out": "no L4 in any zone"}')).create(Wanted("r", "l4", ()))
+        await Provider(said(tmp_path, '{"sold_out": "no L4 in any zone"}')).create(LaunchRequest("r", "l4", ()))
 
 
 def said(folder: Path, text: str) -> tuple[str, ...]:

@@ -177,7 +177,7 @@ def test_the_matches_of_a_node_are_voided_from_the_command_line(cli: Any, voter:
     assert mentions(cli("matches", "void", "--node", "gpu-9", "--since", "2d", "--reason", "broken"), "1 gpu-9")
 
 
-def test_what_was_started_before_says_that_nothing_new_was(cli: Any) -> None:
+def test_repeated_start_reports_that_nothing_new_started(cli: Any) -> None:
     cli("settings", "seed", "demo")
     words = ("tournament", "start", "connect4_2p", "heuristic", "random", "--id", "cup")
     started = cli(*words)
@@ -246,7 +246,7 @@ MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
     ],
     ids=str,
 )
-def test_who_asks_for_a_config_that_does_not_exist_is_told_those_that_do(
+def test_unknown_config_error_lists_existing_configs(
     path: tuple[str, ...], option: Any, cli: Any, url: str, voter: Voter
 ) -> None:
     asked = ["--config"] if option.param_type_name == "option" else []
@@ -261,7 +261,7 @@ def test_who_asks_for_a_config_that_does_not_exist_is_told_those_that_do(
     assert mentions(done.output, "hex9_3p hex8_3p connect4_2p square8_2p")
 
 
-def test_a_config_of_items_alone_is_known(cli: Any) -> None:
+def test_config_used_only_by_work_items_is_known(cli: Any) -> None:
     cli("work", "add", "selfplay", "--config", "own")
     assert "own" not in cli("work", "list", "--config", "own", "--status", "failed")
 
@@ -310,7 +310,7 @@ def test_all_commands_are_called_by_some_test() -> None:
     assert {standard.get(path, path) for path in ALL} == {standard.get(path, path) for path in {*CALLS, *others}}
 
 
-def test_what_is_not_there_is_named_in_a_sentence(tmp_path: Path) -> None:
+def test_missing_resource_is_named_in_the_error(tmp_path: Path) -> None:
     assert str(tmp_path) in runner.invoke(app, ["certs", "show", "--dir", str(tmp_path)]).output
     missing = ["restore", str(tmp_path / "none"), "--data-dir", str(tmp_path / "d"), "--cluster", "a=127.0.0.1:1"]
     said = runner.invoke(app, missing)
@@ -325,13 +325,13 @@ def test_the_list_of_commands_fits_80_columns_and_cuts_no_sentence_off(group: st
     assert max(map(len, said.splitlines())) <= 80
 
 
-def test_the_help_has_every_command_once_under_what_one_wants_to_do_and_no_old_name() -> None:
+def test_help_lists_each_command_once_by_task_without_aliases() -> None:
     listed = runner.invoke(app, ["--help"], env={"COLUMNS": "80"}).output.partition("\nOptions:\n")[0]
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
     assert sorted(named) == sorted({path[0] for path in ALL} - {*cli_names.COMMANDS})
 
 
-def test_the_release_is_told() -> None:
+def test_version_is_printed() -> None:
     said = runner.invoke(app, ["--version"])
     assert (said.exit_code, said.output) == (0, f"ringrift-cluster {__version__}\n")
 
@@ -365,7 +365,7 @@ def test_a_command_that_is_not_understood_at_the_other_end_says_what_may_be_miss
 
 
 @pytest.mark.parametrize("command", ["shutdown", "restart"])
-def test_a_person_who_names_no_node_is_told_which_it_is_and_asked(
+def test_command_without_a_node_argument_asks_for_confirmation(
     cli: Any, server: tuple[Services, str], monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     told: list[str] = []

@@ -22,10 +22,10 @@ from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.work import bytes_of
+from ringrift_cluster.cli.commands.work import parse_size
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.render.format import one_line, short, size, span
-from ringrift_cluster.cli.render.output import _folded
+from ringrift_cluster.cli.render.output import _wrap_text
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork
@@ -72,7 +72,7 @@ def ringrift(url: str, *words: str, encoding: str | None = None) -> subprocess.C
 @pytest.fixture(autouse=True)
 def no_waiting_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a slow response on a busy machine from adding a line to stderr."""
-    monkeypatch.setattr(context, "QUIET_S", float("inf"))
+    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", float("inf"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1", "ascii"])
@@ -98,7 +98,7 @@ def on_terminal(url: str, *words: str, columns: int = 80) -> list[str]:
     return found.decode().replace("\r\n", "\n").splitlines()
 
 
-def test_the_log_of_a_program_cannot_steer_a_terminal(url: str) -> None:
+def test_job_log_cannot_inject_terminal_control_sequences(url: str) -> None:
     shown = on_terminal(url, "logs", "w1.1", "--stream", "stderr")
     assert shown == [r"\x1b]0;owned\x07red\r", "\t\u7881 " + r"\u202etxt"]
 
@@ -125,12 +125,12 @@ def test_an_event_has_the_first_digits_of_a_file_on_a_terminal_and_all_in_a_pipe
 
 
 def test_a_command_in_a_sentence_is_not_broken_so_that_it_can_be_copied() -> None:
-    assert _folded("  see `ringrift-node work list` for more of it", 30) == (
+    assert _wrap_text("  see `ringrift-node work list` for more of it", 30) == (
         "  see\n    `ringrift-node work list`\n    for more of it"
     )
 
 
-def test_a_log_in_json_has_every_letter_whole(url: str) -> None:
+def test_json_log_does_not_split_multibyte_characters(url: str) -> None:
     shown = ringrift(url, "logs", "w1.1", "-f", "--json", encoding="latin-1")
     text = "".join(json.loads(line)["text"] for line in shown.stdout.splitlines())
     assert text == LOG.decode(errors="replace")
@@ -152,14 +152,14 @@ def test_a_program_that_printed_nothing_is_told_from_a_log_that_is_lost(url: str
 @pytest.mark.parametrize(
     "words", [("work", "show", "w1"), ("work", "list"), ("events",), ("jobs", "--ended"), ("status",)]
 )
-def test_no_command_fails_on_a_letter_that_the_terminal_lacks(url: str, words: tuple[str, ...]) -> None:
+def test_commands_tolerate_characters_the_terminal_cannot_encode(url: str, words: tuple[str, ...]) -> None:
     for more in ((), ("--json",)):
         done = CliRunner(charset="ascii").invoke(app, [*words, *more], env={"RINGRIFT_API": url})
         assert (done.exit_code, done.stderr_bytes) == (0, b"")
         assert b"\x1b" not in done.stdout_bytes
 
 
-def test_a_name_that_is_no_text_is_refused_in_a_sentence(url: str) -> None:
+def test_name_with_invalid_encoding_is_rejected(url: str) -> None:
     done = ringrift(url, "work", "show", os.fsdecode(b"\xff"))
     assert (done.returncode, done.stderr.count(b"\n")) == (2, 1)
     assert b"UTF-8" in done.stderr
@@ -200,7 +200,7 @@ def test_a_parameter_with_a_line_break_makes_no_new_line(url: str) -> None:
     )
 
 
-def test_signs_that_move_the_cursor_are_written_out() -> None:
+def test_cursor_control_characters_are_escaped() -> None:
     assert one_line("a\tb\r\nc\x1b[0m\u2028 \u7881\u00a0") == r"a\tb\r\nc\x1b[0m\u2028" + " \u7881\u00a0"
 
 
@@ -213,8 +213,8 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
         voter.refusing = None  # the command waits until it has reported why
 
     monkeypatch.setattr(context, "print_text", notice)
-    monkeypatch.setattr(context, "QUIET_S", 0.0)
-    monkeypatch.setattr(context, "LOOK_S", 0.01)
+    monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", 0.0)
+    monkeypatch.setattr(context, "POLL_INTERVAL_S", 0.01)
     with served(create_app(services_of(voter, {}))) as lonely:
         assert ringrift(lonely, "work", "add", "x").returncode == 0
         ((text, on_stderr),) = notices
@@ -233,12 +233,12 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
     [("8589934592", 2**33), ("8GiB", 2**33), ("8 G", 2**33), ("8gb", 8 * 10**9), ("1.5KiB", 1536), ("12B", 12)],
 )
 def test_a_size_is_read_as_people_write_it(text, size):
-    assert bytes_of(text) == size
+    assert parse_size(text) == size
 
 
-def test_what_is_no_size_is_told():
+def test_invalid_size_is_reported():
     with pytest.raises(click.exceptions.Exit):
-        bytes_of("eight")
+        parse_size("eight")
 
 
 def test_spans_and_sizes_are_said_as_people_say_them() -> None:

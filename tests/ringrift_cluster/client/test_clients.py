@@ -78,7 +78,7 @@ def test_many_items_are_answered_each_for_itself(url: str) -> None:
 
 
 def test_a_list_has_the_rows_that_fit_however_far_apart_they_are(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reads, "SCAN_ROWS", 7)
+    monkeypatch.setattr(reads, "MAX_SCANNED_ROWS", 7)
     with Client(url) as cluster:
         cluster.work_add_many([NewWork(work_type=f"t{n % 10}", work_id=f"i{n}") for n in range(50)])
         for limit in (3, 5, 9):
@@ -127,7 +127,7 @@ def test_settings_peers_and_switches(url: str) -> None:
         assert cluster.transfer_leadership("b").leader_id == "b"
 
 
-async def test_an_awaiting_client_does_the_same(url: str) -> None:
+async def test_async_client_behaves_like_the_blocking_client(url: str) -> None:
     async with AsyncClient([url]) as cluster:
         added = await cluster.work_add(NewWork(work_type="selfplay", work_id="w1"))
         assert added.work_id == "w1"
@@ -159,7 +159,7 @@ def test_a_token_is_sent_and_a_wrong_one_is_refused(tmp_path: Path) -> None:
         assert caught.value.code == "unauthorized"
 
 
-def test_a_token_is_sent_without_what_nobody_sees_and_never_shown(tmp_path: Path) -> None:
+def test_token_is_stripped_of_invisible_characters_and_never_shown(tmp_path: Path) -> None:
     with served(create_app(services_of(Voter("a", tmp_path), {}, token="der schlüssel"))) as url:
         with Client(url, token="\ufeffder schlüssel\r\n") as cluster:
             assert cluster.raft_state().role == "leader"

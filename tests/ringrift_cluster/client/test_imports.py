@@ -79,7 +79,7 @@ def test_neither_the_client_nor_a_command_loads_a_server(code: str) -> None:
     assert {name for name in own if not name.startswith(COMMANDS)} <= LIGHT
 
 
-def test_the_release_is_told_without_any_command() -> None:
+def test_printing_the_version_loads_no_command() -> None:
     code = "sys.argv = ['ringrift-node', '--version']\nfrom ringrift_cluster.cli.main import main\nmain()"
     assert not {
         name for name in loaded(code) if name.startswith(("typer", "msgspec", "httpx", "ringrift_cluster.cli.a"))

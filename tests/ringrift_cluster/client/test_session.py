@@ -124,7 +124,7 @@ def test_a_write_finds_the_leader_once_and_goes_there() -> None:
     assert play.targets == ["GET a:8770/election/leader", "POST b:8770/work/add", "POST b:8770/work/add"]
 
 
-def test_what_the_leader_alone_can_say_is_asked_of_the_leader() -> None:
+def test_leader_only_reads_are_sent_to_the_leader() -> None:
     found = {"rent": [], "end": {}, "nodes": 1, "coming": 0, "waiting": 0, "because": "none waits"}
     play = Play().given("a:8770", ok(LEADER)).given("b:8770", ok(found))
     assert play.run(Operations.scaling(play)).because == "none waits"
@@ -156,7 +156,7 @@ def test_no_hint_leads_a_client_away_from_tls() -> None:
     assert {target.split()[1].split("/")[2] for target in play.targets} == {"a:8770"}
 
 
-def test_a_leader_that_cannot_be_reached_from_here_is_done_without() -> None:
+def test_unreachable_leader_is_bypassed() -> None:
     play = Play("a:8770,b:8770").given("a:8770", ok(LEADER), ok(ADDED), ok(ADDED))
     play.run(Operations.work_add(play, NewWork(work_type="x", work_id="w")))
     play.run(Operations.work_add(play, NewWork(work_type="x", work_id="w")))
@@ -212,7 +212,7 @@ def test_once_a_write_may_have_arrived_a_later_refused_connection_does_not_make_
         play.run(Operations.work_cancel(play, "w"))
 
 
-def test_what_certainly_did_not_happen_is_not_called_unknown() -> None:
+def test_definite_failure_is_not_reported_as_unknown_outcome() -> None:
     play = Play("a:8770", retry_s=5).given("a:8770", ok({**LEADER, "address": None}), problem(503, "no_leader"))
     with pytest.raises(Unavailable, match="because no_leader"):
         play.run(Operations.work_cancel(play, "w"))

@@ -52,7 +52,7 @@ def ask(sockets: Sockets, url: str, **headers: str) -> tuple[int, bytes]:
         (b"HTTP/1.1 204 No Content\r\n\r\n", (204, b"")),
     ],
 )
-def test_an_answer_is_read_to_its_end_however_that_is_told(answer: bytes, found: tuple[int, bytes]) -> None:
+def test_response_is_read_completely_with_any_framing(answer: bytes, found: tuple[int, bytes]) -> None:
     with node([answer]) as url, closing(Sockets(None)) as sockets:
         assert ask(sockets, url) == found
 
@@ -61,7 +61,7 @@ def test_an_answer_is_read_to_its_end_however_that_is_told(answer: bytes, found:
     "answer",
     [b"", b"HTTP/1.1 200 OK\r\n", HELLO[:-1], b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nab", b"?"],
 )
-def test_an_answer_that_breaks_off_is_none_and_its_request_may_have_arrived(answer: bytes) -> None:
+def test_truncated_response_means_the_request_may_have_arrived(answer: bytes) -> None:
     with node([answer]) as url, closing(Sockets(None)) as sockets:
         with pytest.raises(BrokenSocket) as caught:
             ask(sockets, url)

@@ -80,7 +80,7 @@ def argv(work: AddWork, template: Template, folder: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-def test_the_log_takes_a_profile_and_leaves_what_exists_the_second_time(profile: settings_profiles.Profile) -> None:
+def test_applying_a_profile_twice_keeps_existing_settings(profile: settings_profiles.Profile) -> None:
     machine = StateMachine()
     commands = settings_profiles.commands(profile)
     machine.apply(1, 1, encode_entry(1, 0, [encode_command(RaiseFeatureLevel(2))]))
@@ -113,7 +113,7 @@ def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
     assert words & new == (new if level == 3 else set())
 
 
-def test_the_demo_learns_three_games_and_judges_by_at_least_a_hundred() -> None:
+def test_demo_trains_three_games_and_evaluates_with_at_least_100_games() -> None:
     demo = settings_profiles.settings(settings_profiles.Profile.DEMO)
     configs = {name.removeprefix("config/"): c for name, c in demo.items() if isinstance(c, GameConfig)}
     assert set(configs) == {"connect4_2p", "square8_2p", "hex8_3p"}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.compat.variables import ignored_variables
-from ringrift_cluster.config.derived_config import NodeConfig, from_shell, node_config, resolve
+from ringrift_cluster.config.derived_config import NodeConfig, node_config, resolve, resolve_shell_fallbacks
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_id
 from ringrift_cluster.config.node_settings import Role, Settings, load
 from tests.support.messages import mentions, raises_with
@@ -56,7 +56,7 @@ def test_a_host_that_is_listed_once_needs_no_port() -> None:
     assert decide(cluster=THREE, role="follower").port == 8770
 
 
-def test_any_other_node_is_a_follower_whose_log_would_listen_beside_its_http() -> None:
+def test_unlisted_node_is_a_follower_with_raft_port_next_to_http() -> None:
     config = decide(cluster=THREE, port=9031)
     assert (config.node_id, config.role, config.raft_port) == ("box-abc123", Role.FOLLOWER, 9032)
     assert config.url == "http://127.0.0.1:9031"
@@ -107,7 +107,7 @@ def test_a_node_beside_a_voter_of_its_machine_is_a_follower() -> None:
 TLS = {"tls_cert": "c", "tls_key": "k", "tls_ca": "ca"}
 
 
-def test_with_a_token_and_tls_a_node_listens_on_the_network_without_more_words() -> None:
+def test_token_and_tls_suffice_to_listen_on_the_network() -> None:
     voter = decide(cluster=REMOTE, node_id="a", bind="0.0.0.0", auth_token="t", **TLS)
     assert (voter.url, voter.exposure, voter.warnings) == ("https://10.0.0.1:8770", "", ())
     assert {m.url[:8] for m in voter.voters} == {"https://"}
@@ -118,7 +118,7 @@ def test_with_a_token_and_tls_a_node_listens_on_the_network_without_more_words()
         assert (config.url, config.exposure) == ("https://10.0.0.9:8770", "")
 
 
-def test_a_client_of_tls_serves_its_own_machine_in_clear() -> None:
+def test_tls_client_node_serves_loopback_in_plaintext() -> None:
     follower = decide(cluster=REMOTE, tls_ca="ca", port=9000)
     assert follower.url == "http://127.0.0.1:9000"
     assert follower.voters[0].url.startswith("https://")
@@ -398,10 +398,10 @@ def test_a_token_of_blanks_alone_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
         ({}, True),
     ],
 )
-def test_a_node_with_a_token_leaves_that_of_the_person_in_the_shell_alone(given, joined):
+def test_node_with_a_token_ignores_the_user_token_in_the_environment(given, joined):
     settings = load({**given, "tls_ca": "own.crt"})
     for name in ("RINGRIFT_AUTH_TOKEN", "RINGRIFT_AUTH_TOKEN_FILE"):
-        found = from_shell(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
+        found = resolve_shell_fallbacks(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
         assert (found.taken, found.token) == ({}, "")
         about_token, about_authority = found.said
         assert mentions(about_token, name)
@@ -457,7 +457,7 @@ def test_a_join_token_that_somebody_made_up_is_told_who_makes_them(tmp_path: Pat
         node_config({"cluster": THREE, "port": 9031, "data_dir": tmp_path, "join_token_file": file})
 
 
-def test_a_relative_data_directory_is_the_same_for_whoever_stands_elsewhere(
+def test_relative_data_directory_is_resolved_to_an_absolute_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -468,7 +468,7 @@ def test_a_relative_data_directory_is_the_same_for_whoever_stands_elsewhere(
     assert {by_flag.data_dir, by_file.data_dir, load({}).data_dir} == {tmp_path / "data"}
 
 
-def test_who_has_no_home_directory_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_home_directory_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HOME")
     monkeypatch.setattr("pwd.getpwuid", dict[int, str]().__getitem__)
     for flags, setting in (({}, "data_dir"), ({"data_dir": "/x", "auth_token_file": "~/token"}, "auth_token_file")):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.connections.limits import LARGE_BYTES, CoalescedWrites
+from ringrift_cluster.connections.limits import FLUSH_THRESHOLD_BYTES, CoalescedWrites
 
 
 class Wire:
@@ -50,15 +50,15 @@ async def test_a_head_and_its_body_are_one_write() -> None:
     assert not transport.is_closing()
 
 
-async def test_what_is_large_leaves_at_once_after_what_waited() -> None:
+async def test_large_write_is_sent_immediately_after_buffered_data() -> None:
     transport, wire = joined()
     transport.write(b"head")
-    transport.write(b"x" * LARGE_BYTES)
-    assert wire.calls == [b"head" + b"x" * LARGE_BYTES]
+    transport.write(b"x" * FLUSH_THRESHOLD_BYTES)
+    assert wire.calls == [b"head" + b"x" * FLUSH_THRESHOLD_BYTES]
 
 
 @pytest.mark.parametrize(("end", "said"), [("close", "close"), ("write_eof", "eof")])
-async def test_what_waits_leaves_before_the_end(end: str, said: str) -> None:
+async def test_buffered_data_is_flushed_before_close(end: str, said: str) -> None:
     transport, wire = joined()
     transport.write(b"last")
     getattr(transport, end)()

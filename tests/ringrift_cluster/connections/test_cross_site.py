@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.server import http_server
-from ringrift_cluster.connections.cross_site import Names, names_of, why_refused
+from ringrift_cluster.connections.cross_site import Names, accepted_host_names, why_refused
 from ringrift_cluster.connections.limits import Connections
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.commands.cluster import ConfigureVoters
@@ -24,7 +24,7 @@ from statemachine.types import VoterInfo
 from tests.support.endpoints import ENDPOINTS
 from tests.support.memory_replica import MemoryReplica
 
-NAMES = names_of(
+NAMES = accepted_host_names(
     ["Gpu-1.", "gpu-1.local", "a.lan", "bücher.lan"], ["shown.example", "shown.example:8443", "[fd00::1]:81"]
 )
 OPENED = "sec-fetch-mode: navigate"
@@ -60,7 +60,7 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
     for more in ((), ("sec-fetch-site: same-origin",), ("sec-fetch-site: none", OPENED), (f"origin: http://{host}",)):
         assert judge(f"host: {host}", *more).endswith(f"--server-names {name}")
     if name:
-        assert judge(f"host: {host}", names=names_of([], [name])) == ""
+        assert judge(f"host: {host}", names=accepted_host_names([], [name])) == ""
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_a_page_of_another_site_is_refused(answered: bool, method: str, lines: l
 def test_the_refusal_of_a_proxys_page_names_the_setting_that_admits_it() -> None:
     asked = ("host: 127.0.0.1:8770", "origin: https://ringrift.example:444")
     assert judge(*asked).endswith("--server-names ringrift.example:444")
-    assert judge(*asked, names=names_of([], ["ringrift.example:444"])) == ""
+    assert judge(*asked, names=accepted_host_names([], ["ringrift.example:444"])) == ""
 
 
 LABELS = ["a", "lan", "x-1", "gpu-1", "localhost", "notlocalhost", "example"]
@@ -199,7 +199,7 @@ async def test_with_tokens_a_node_answers_under_any_name(services: Services) -> 
         assert (await client.get("/status", headers=told)).status_code == 200
 
 
-async def test_no_page_takes_the_channel_of_a_node(client: httpx.AsyncClient, services: Services) -> None:
+async def test_web_page_cannot_take_over_a_relay_channel(client: httpx.AsyncClient, services: Services) -> None:
     """Beyond loopback, browsers send few identifying headers with a GET, and this GET has a side effect."""
     services.links.tunnel_server = TunnelServer(lambda: "1")
     answer = await client.get("/relay/channel?node_id=gpu-1", headers={"user-agent": "Mozilla/5.0 (X11)"})

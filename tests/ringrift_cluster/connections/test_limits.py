@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.connections import limits as module
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections, with_room_for_files
+from ringrift_cluster.connections.limits import ConnectionLimits, Connections, fit_to_open_file_limit
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
 
@@ -173,7 +173,7 @@ class TestWhatIsNoRequest:
             *("nul in a header", "nul in a path", "not ascii"),
         ],
     )
-    async def test_it_is_refused_with_a_problem_and_changes_nothing(
+    async def test_malformed_request_is_rejected_and_changes_nothing(
         self, request_: str, expected: tuple[int, str], port: Port, replica: MemoryReplica
     ) -> None:
         before = replica.machine.index
@@ -220,7 +220,7 @@ class TestWhatIsUnusual:
         )
         assert answer.status == 200
 
-    async def test_requests_sent_ahead_are_answered_in_order_up_to_a_bound(self, port: Port) -> None:
+    async def test_pipelined_requests_are_answered_in_order_up_to_a_limit(self, port: Port) -> None:
         raw = await port.open()
         raw.say(f"{GET}\r\nGET /status HTTP/1.1\r\nhost: x\r\n\r\nGET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n")
         assert [(await raw.answer()).status for _ in range(3)] == [200, 200, 404]
@@ -297,11 +297,11 @@ class TestSlowAndSilent:
         assert await raw.ended() == b""
         assert replica.machine.index == before
 
-    async def test_silence_is_ended_before_and_after_a_request(
+    async def test_idle_connection_is_closed_before_and_after_a_request(
         self, port: Port, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         # This test relies on the server's own timer for the sweeps.
-        monkeypatch.setattr(module, "SWEEP_S", 0.005)
+        monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.005)
         silent = await port.open()
         blank = await port.open()
         blank.say("\r\n")
@@ -316,7 +316,7 @@ class TestSlowAndSilent:
         assert await served.ended() == b""
         await until(lambda: not port.connections.open)
 
-    async def test_a_crowd_does_not_keep_anybody_out(self, port: Port) -> None:
+    async def test_connection_flood_does_not_block_other_clients(self, port: Port) -> None:
         busy = await port.open()
         busy.say("GET /events?since=-1&follow=true HTTP/1.1\r\nhost: x\r\n\r\n")
         await busy.answer()
@@ -370,7 +370,7 @@ class TestTogether:
             for raw in slow:
                 raw.writer.transport.abort()
             await asyncio.gather(*answers, return_exceptions=True)
-            await until(lambda: services.load.gathered_bytes == 0)
+            await until(lambda: services.load.buffered_body_bytes == 0)
             assert replica.machine.index == before
 
 
@@ -410,5 +410,5 @@ def test_connections_stay_within_their_cap_and_within_the_open_files(
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", system.getrlimit)
     monkeypatch.setattr(resource, "setrlimit", system.setrlimit)
-    assert with_room_for_files(ConnectionLimits()).connections == connections
+    assert fit_to_open_file_limit(ConnectionLimits()).connections == connections
     assert system.soft == files

@@ -17,7 +17,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.server import http_server
 from ringrift_cluster.connections import listener as door
 from ringrift_cluster.connections.limits import ConnectionLimits, Connections
-from ringrift_cluster.connections.listener import ACCEPTED_IN_A_ROW
+from ringrift_cluster.connections.listener import ACCEPT_BATCH_SIZE
 from ringrift_cluster.security.tls import Tls
 from tests.support.pki import Authority
 
@@ -55,7 +55,7 @@ async def silent(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]
 async def time_out_handshake(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Connect, send nothing and wait for the server to close. Other handshakes keep the full time limit."""
     with monkeypatch.context() as patch:
-        patch.setattr(door, "HANDSHAKE_S", 0.01)
+        patch.setattr(door, "HANDSHAKE_TIMEOUT_S", 0.01)
         reader, writer = await silent(port)
         assert await reader.read() == b""
         writer.close()
@@ -66,7 +66,7 @@ async def status_of(port: int, tls: Tls | None) -> int:
         return (await client.get(f"{'https' if tls else 'http'}://127.0.0.1:{port}/health")).status_code
 
 
-async def test_who_does_not_shake_hands_is_sent_away_and_counted(
+async def test_client_without_tls_handshake_is_disconnected_and_counted(
     services: Services, tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serving(services, tls) as (port, connections):
@@ -89,7 +89,7 @@ async def test_who_speaks_plain_http_is_told_that_the_port_speaks_tls(services: 
         assert not connections.open
 
 
-async def test_nobody_keeps_others_out_by_shaking_no_hands(services: Services, tls: Tls) -> None:
+async def test_stalled_handshakes_do_not_block_other_clients(services: Services, tls: Tls) -> None:
     async with serving(services, tls, limits=ConnectionLimits(handshakes=8)) as (port, connections):
         crowd = [await silent(port) for _ in range(50)]
         assert await status_of(port, tls) == 200
@@ -99,7 +99,7 @@ async def test_nobody_keeps_others_out_by_shaking_no_hands(services: Services, t
             writer.transport.abort()
 
 
-async def test_the_node_stops_whoever_stands_at_the_door(services: Services, tls: Tls) -> None:
+async def test_node_stops_despite_pending_connections(services: Services, tls: Tls) -> None:
     async with serving(services, tls) as (port, _):
         mute = await silent(port)
         assert await status_of(port, tls) == 200
@@ -119,7 +119,7 @@ async def test_while_a_cluster_moves_to_tls_both_are_served(
         assert connections.refusals == {"tls": 1}
 
 
-async def test_a_node_that_changes_its_seat_serves_on_under_the_same_socket(services: Services, tls: Tls) -> None:
+async def test_node_keeps_its_socket_across_a_role_change(services: Services, tls: Tls) -> None:
     with socket.create_server(("127.0.0.1", 0)) as kept:
         for _ in range(3):
             async with serving(services, tls, given=kept.dup()) as (port, connections):
@@ -141,7 +141,7 @@ async def test_a_crowd_without_tls_stays_within_the_open_files_and_others_are_se
             await asyncio.sleep(0)
         assert await asking == 200
         assert connections.refusals["too_many_connections"] >= 100
-        assert most <= 20 + 4 * ACCEPTED_IN_A_ROW, "those that wait are not accepted all at once"
+        assert most <= 20 + 4 * ACCEPT_BATCH_SIZE, "those that wait are not accepted all at once"
         for one in crowd:
             one.close()
 

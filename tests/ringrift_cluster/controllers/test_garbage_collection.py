@@ -111,7 +111,7 @@ def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> No
     assert forgotten(cluster) == [old]
 
 
-def test_what_a_kept_model_needs_is_passed_over_and_a_model_made_again_goes_with_its_item() -> None:
+def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None:
     cluster = given(RaiseFeatureLevel(3), node("a"), template(), game_config())
     cluster.do(setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
     for number in range(3):

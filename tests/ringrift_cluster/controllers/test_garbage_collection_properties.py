@@ -21,7 +21,7 @@ from statemachine.settings import Retention
 from statemachine.settings.game_configs import Stage, Step
 from statemachine.types import Format, Input, Output
 from statemachine.work import window as work_window
-from statemachine.work.window import learnt_from
+from statemachine.work.window import totals_with_shared_games
 from tests.support.fleet import Fleet
 from tests.support.state_machine import digest_of, item, setting
 
@@ -91,7 +91,7 @@ class History(Fleet):
         files.update(row.model for row in state.branches.values() if row.status == "running")
         files.update(p[:64] for row in state.plans.values() if row.status == "running" for p in row.spec.players)
         for key, config in state.configs().items():
-            totals = learnt_from(state, key)
+            totals = totals_with_shared_games(state, key)
             window = window_games(config.training, totals.games_behind if totals else 0)
             files.update(row.digest for row in work_window.window(state, key, window, there=True))
         return files

@@ -23,7 +23,7 @@ from tests.support.state_machine import digest_of
 
 @pytest.fixture(autouse=True)
 def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "IDLE_S", 0.001)
+    monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
 
 
@@ -51,7 +51,7 @@ async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Control
     return replica, controllers, seen
 
 
-async def test_many_large_commands_of_one_look_are_no_larger_together_than_an_entry() -> None:
+async def test_large_commands_are_batched_within_the_entry_size_limit() -> None:
     inputs = tuple(Input(f"games-{n:04d}.npz", digest_of(str(n))) for n in range(1_000))
     trainings = [AddWork(f"training-{n}", "training", f"config{n}", inputs=inputs) for n in range(12)]
     replica, _, seen = await proposals(trainings)
@@ -67,7 +67,7 @@ async def test_a_command_that_the_log_could_not_take_holds_up_none_of_the_others
     assert controllers.refusals == {"unfit": 2}
 
 
-async def test_what_the_law_refuses_in_earnest_is_not_proposed_again_with_every_entry() -> None:
+async def test_a_rejected_command_is_not_proposed_again_after_every_entry() -> None:
     replica = MemoryReplica()
     wanted = AddWork("w1", "selfplay", template="nobody-set-it")
 
@@ -104,7 +104,7 @@ async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
         task.cancel()
 
 
-async def test_a_policy_that_found_much_to_do_goes_on_without_waiting_for_news() -> None:
+async def test_a_controller_with_a_backlog_runs_again_without_waiting() -> None:
     replica = MemoryReplica()
     left = [AddWork(f"w{n}", "selfplay") for n in range(3 * manager.BATCH + 5)]
 

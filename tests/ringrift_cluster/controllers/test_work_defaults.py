@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from ringrift_cluster.api.admission.work import Notes, misfit
+from ringrift_cluster.api.admission.work import ItemNotes, template_error
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
-from ringrift_cluster.controllers.work_defaults import complete, lacking, left_to_workers, stage_problem
+from ringrift_cluster.controllers.work_defaults import complete, external_worker_note, missing_arguments, stage_problem
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs
@@ -38,7 +38,7 @@ def adopted(request, tmp_path_factory):
     found = manifest.find(checkout, "python", request.param)
     made = Fleet()
     for path in sorted(manifest.TEMPLATES.glob("*.json")):
-        setting = manifest.placed(manifest.shipped(path.stem), checkout, "python")
+        setting = manifest.placed(manifest.builtin_template(path.stem), checkout, "python")
         made.apply(ChangeSetting(f"template/{path.stem}", settings_codec.encode(setting)))
     made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(manifest.game_config(found, CONFIG))))
     return made, request.param
@@ -52,7 +52,7 @@ def wait(fleet, minutes):
 def queued(fleet, work_type="selfplay", template="", config=CONFIG, **more):
     """Return the command that queues the work item, and the reason for its rejection, if any."""
     item = complete(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
-    return item, misfit(fleet.state, item)
+    return item, template_error(fleet.state, item)
 
 
 def test_an_item_without_a_template_gets_that_of_its_stage_with_parameters_and_needs(fleet):
@@ -77,11 +77,11 @@ def test_an_item_with_the_template_of_a_stage_has_its_needs_and_its_own_come_fir
 def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(fleet, work_type):
     item, problem = queued(fleet, work_type)
     assert (item.template, problem) == ("", "")
-    said = Notes(fleet.state, [item]).on(item)
-    assert left_to_workers(fleet.state, item) in said
+    said = ItemNotes(fleet.state, [item]).on(item)
+    assert external_worker_note(fleet.state, item) in said
     stage = fleet.state.config(CONFIG).stages.get(work_type)
     if stage is not None:
-        missing = lacking(fleet.state, replace(item, template=stage.template, params=stage.params))
+        missing = missing_arguments(fleet.state, replace(item, template=stage.template, params=stage.params))
         assert missing
         assert missing in said
         assert stage.template in said
@@ -90,7 +90,7 @@ def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(
 def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
     def said(work_type):
         item, _ = queued(fleet, work_type, config="")
-        return Notes(fleet.state, [item]).on(item)
+        return ItemNotes(fleet.state, [item]).on(item)
 
     first = next(iter(fleet.state.configs()))
     assert first in said("selfplay")
@@ -110,7 +110,11 @@ def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(t
     fleet.decide()
     new = AddWork("sp-1", "selfplay", CONFIG, template=template, params={"games": "5"})
     item = complete(fleet.state, new)
-    assert (item.template, item.depends_on, misfit(fleet.state, item)) == ("selfplay", (f"initial-{CONFIG}-0",), "")
+    assert (item.template, item.depends_on, template_error(fleet.state, item)) == (
+        "selfplay",
+        (f"initial-{CONFIG}-0",),
+        "",
+    )
     fleet.apply(item)
     for _ in range(3):
         (answer,) = fleet.apply(complete(fleet.state, new))
@@ -134,7 +138,7 @@ def test_an_engine_that_needs_a_model_is_refused_while_there_is_none_and_nobody_
     )
 
 
-def test_what_workers_claim_themselves_stays_theirs():
+def test_items_for_external_workers_stay_with_external_workers():
     fleet = Fleet(profile=Profile.FLEET)
     fleet.apply(ClaimWork("c-1", "worker-1", work_types=("selfplay",), configs=(CONFIG,)))
     assert queued(fleet)[0].template == ""
@@ -144,7 +148,7 @@ def test_what_workers_claim_themselves_stays_theirs():
     assert queued(fleet)[0].template == "selfplay", "the worker has not asked for ten minutes"
 
 
-def test_a_worker_that_works_on_an_item_for_long_is_still_one():
+def test_a_worker_on_a_long_item_still_counts_as_active():
     fleet = Fleet(profile=Profile.FLEET)
     _, (grant,) = (one.value for one in fleet.apply(AddWork("mine", "selfplay"), ClaimWork("c-1", "worker-1")))
     for _ in range(11):
@@ -153,7 +157,7 @@ def test_a_worker_that_works_on_an_item_for_long_is_still_one():
     assert queued(fleet)[0].template == ""
 
 
-def test_the_same_item_again_is_the_same_whatever_has_changed_since():
+def test_resubmitting_an_item_is_idempotent_after_config_changes():
     fleet = Fleet(profile=Profile.FLEET)
     new = AddWork("sp-1", "selfplay", config=CONFIG, params={"games": "5"})
     fleet.apply(complete(fleet.state, new))
@@ -177,7 +181,7 @@ def test_every_engine_leads_to_a_program_that_plays_it_with_model_and_gpu(adopte
     fleet, gpus = adopted
     item, problem = queued(fleet, params={"engine_mode": engine}, inputs=(Input("model", "a" * 64),))
     assert problem == ""
-    program = engine_modes.program_of(fleet.state.template(item.template).argv)
+    program = engine_modes.find_program(fleet.state.template(item.template).argv)
     assert program.word(engine) is not None
     searches = engine not in ("random", "heuristic", "maxn", "brs")
     assert fleet.state.needs_of(item).gpus == (1 if gpus and searches else 0)
@@ -227,7 +231,7 @@ def test_the_built_in_selfplay_refuses_what_it_does_not_play(fleet, engine):
         assert "engine-selfplay" in problem
 
 
-def test_the_words_of_a_script_itself_are_taken(adopted):
+def test_the_native_engine_names_of_a_script_are_accepted(adopted):
     fleet, _ = adopted
     for template, engine in (("soak-selfplay", "descent-only"), ("gpu-selfplay", "random-only")):
         assert queued(fleet, template=template, params={"engine": engine})[1] == ""

@@ -20,7 +20,15 @@ from executors.machine.cgroups import usable_cores
 from ringrift_cluster.demo import DemoOptions, main
 from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, prepare
 from ringrift_cluster.demo.session import _Session
-from ringrift_cluster.demo.view import Json, Rate, Snapshot, chart, gains, screen, summary
+from ringrift_cluster.demo.view import (
+    GameRate,
+    Json,
+    Snapshot,
+    chart,
+    render_screen,
+    summary,
+    untrained_and_champion_ratings,
+)
 from tests.support.cluster import eventually, free_block
 from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
@@ -85,7 +93,7 @@ def test_taken_ports_move_a_new_cluster_to_the_next_block(tmp_path: Path) -> Non
     assert not beside
 
 
-def test_the_end_finds_the_workload_of_a_node_that_died_just_before(tmp_path: Path) -> None:
+def test_shutdown_finds_the_workload_of_a_recently_crashed_node(tmp_path: Path) -> None:
     inside = tmp_path / "demo" / "follower-1" / "jobs" / "selfplay-1.1"
     sleeper = [sys.executable, "-c", "import sys; print(1, flush=True); sys.stdin.read()"]
 
@@ -109,14 +117,14 @@ def test_the_end_finds_the_workload_of_a_node_that_died_just_before(tmp_path: Pa
         # No node is running: the node that could stop these two processes is waiting for its restart.
         nodes = NodeProcesses(plan(), tmp_path / "demo", 1)
         assert nodes.stop() == []
-        assert nodes.end_job_processes() == 2
+        assert nodes.terminate_job_processes() == 2
         assert (workload.wait(5), shim.wait(5)) == (-signal.SIGTERM, -signal.SIGTERM)
         assert stranger.poll() is None
         stranger.kill()
-    assert nodes.end_job_processes() == 0
+    assert nodes.terminate_job_processes() == 0
 
 
-def test_a_node_whose_parent_died_before_it_could_look_leaves(tmp_path: Path) -> None:
+def test_node_exits_if_its_parent_died_before_the_first_check(tmp_path: Path) -> None:
     port = free_block(2)
     with subprocess.Popen([sys.executable, "-c", ""]) as parent:
         parent.wait(10)
@@ -134,9 +142,7 @@ def test_a_node_whose_parent_died_before_it_could_look_leaves(tmp_path: Path) ->
     assert "reason=parent_gone" in log.read_text()
 
 
-def test_the_demo_is_open_also_in_the_shell_of_somebody_who_works_on_another_cluster(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_demo_ignores_credentials_of_another_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     token = tmp_path / "me"
     token.write_text("the token of somebody")
     monkeypatch.setenv("RINGRIFT_AUTH_TOKEN_FILE", str(token))
@@ -208,21 +214,21 @@ def test_fresh_empties_what_an_earlier_start_made(tmp_path: Path) -> None:
 
 
 def test_the_rate_never_falls_below_zero_when_a_job_is_lost() -> None:
-    rate = Rate()
+    rate = GameRate()
     for n, (games, in_play) in enumerate([(100, 20), (100, 40), (100, 0), (164, 10)]):
         rate.add(snapshot(games, in_play, at_s=10.0 * n))
     assert rate.per_second == pytest.approx((174 - 120) / 30)
 
 
 def test_the_gain_is_from_the_untrained_net_to_the_champion() -> None:
-    assert gains(snapshot()) == {"connect4_2p": (410.0, 900.0)}
+    assert untrained_and_champion_ratings(snapshot()) == {"connect4_2p": (410.0, 900.0)}
     text = summary(snapshot(5000), 300.0, [120.0, 250.0], ["voter-2 ended with signal 9"])
     assert mentions(text, "900 +490 120 250 1")
 
 
 def test_the_screen_names_leader_jobs_ratings_and_pids() -> None:
     console = Console(width=120, record=True, file=io.StringIO())
-    console.print(screen(snapshot(10, 5), 1.5, 61.0, ["voter-2 died"], {"voter-1": 4711, "voter-2": None}))
+    console.print(render_screen(snapshot(10, 5), 1.5, 61.0, ["voter-2 died"], {"voter-1": 4711, "voter-2": None}))
     shown = console.export_text()
     for word in ("voter-1", "4711", "selfplay-1.1", "900", "1:01", "voter-2 died"):
         assert word in shown
@@ -246,7 +252,7 @@ async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_l
         return httpx.Response(200, stream=httpx.ByteStream(msgspec.msgpack.encode(proposed)))
 
     session = _Session(DemoOptions(), NodeProcesses(DemoPlan(50_000, 1, 0), tmp_path, 1), Console())
-    session._progress.began_s = asyncio.get_running_loop().time()
+    session._progress.started_s = asyncio.get_running_loop().time()
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
         await session._bootstrap(http)
     assert answers == []

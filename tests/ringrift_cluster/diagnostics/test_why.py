@@ -49,11 +49,11 @@ GIB = 1 << 30
 
 
 def why(cluster: Cluster | Fleet, work: str = "w1") -> Why:
-    return Reasons(cluster.state).of_item(cluster.state.work[work])
+    return Reasons(cluster.state).explain_item(cluster.state.work[work])
 
 
 def idle(cluster: Cluster | Fleet, name: str = "a") -> Why:
-    return Reasons(cluster.state).of_node(cluster.state.peers[name])
+    return Reasons(cluster.state).explain_node(cluster.state.peers[name])
 
 
 def reason(cluster: Cluster, work: str = "w1") -> tuple[str, str]:
@@ -87,12 +87,12 @@ def check(state: State) -> None:
     commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if enabled else []
     told = Reasons(state)
     for row in state.work.values():
-        found = told.of_item(row)
+        found = told.explain_item(row)
         assert found.sentence
         if row.status == "pending":
             assert bool(found.reasons) != (row.work in {command.work for command in commands}), (row, found)
     for peer in state.peers.values():
-        found = told.of_node(peer)
+        found = told.explain_node(peer)
         assert bool(found.reasons) != (peer.peer in {command.peer for command in commands}), (peer, found)
 
 
@@ -201,7 +201,7 @@ def test_what_no_node_could_ever_run_says_so(peer: object, needs: Needs, code: s
     assert found.sentence.removesuffix(first.detail) != later.sentence.removesuffix(later.reasons[0].detail)
 
 
-def test_what_will_pass_is_told_with_what_ends_it() -> None:
+def test_temporary_reason_reports_when_it_clears() -> None:
     assert "no shim" in why(placed(node("a", not_ready="no shim"))).sentence
     drained = placed(node("a", slots=0), node("b", slots=0), node("c"), DrainPeer("c", True))
     found = why(drained)
@@ -240,7 +240,7 @@ def test_a_host_that_its_gateway_never_reached_is_named() -> None:
     assert reason(placed(node("a", slots=0), *hosts))[1] == "slots"
 
 
-def test_who_goes_first_is_named() -> None:
+def test_item_ahead_in_the_queue_is_named() -> None:
     cluster = placed(node("gpu-1", slots=1), item("urgent", priority=90), priority=10)
     sentence, code = reason(cluster, "urgent")
     assert (code, "gpu-1" in sentence) == ("", True)
@@ -310,8 +310,8 @@ def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
         assert Reasons(placed(node("a"), *before).state).stalled() is None, "one starts in a moment"
 
 
-def test_of_very_many_nodes_some_are_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_ASKED", 100)
+def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_SAMPLE_SIZE", 100)
     cluster = given(template(), item("w1"))
     row = node("p", slots=0)
     for number in range(250):

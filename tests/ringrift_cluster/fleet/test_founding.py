@@ -10,8 +10,8 @@ import pytest
 
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet.founding import founding_voters
-from ringrift_cluster.fleet.install import Order, why_not
-from ringrift_cluster.fleet.on_machine import listening_place
+from ringrift_cluster.fleet.install import InstallSpec, install_obstacle
+from ringrift_cluster.fleet.on_machine import choose_bind_address
 from ringrift_cluster.fleet.wheel import Wheel
 from tests.support.messages import mentions, raises_with
 
@@ -69,8 +69,8 @@ OURS = {"release": "1", "authority": hashlib.sha256(CA).hexdigest()}
 def test_a_node_is_not_installed_where_it_would_replace_another_one(
     there: dict[str, Any], founds: bool, said: str
 ) -> None:
-    order = Order(Wheel("", b""), (), files={"tls_ca": CA}, founds=founds)
-    why = why_not({**FREE, **there}, order)
+    order = InstallSpec(Wheel("", b""), (), files={"tls_ca": CA}, founds=founds)
+    why = install_obstacle({**FREE, **there}, order)
     assert mentions(why, said)
     assert bool(why) == bool(said)
 
@@ -80,11 +80,11 @@ def test_a_voter_listens_at_its_address_or_everywhere_where_its_machine_does_not
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = other.getsockname()[1]
-        assert listening_place("127.0.0.1", [taken]) == ("127.0.0.1", [taken])
-        assert listening_place("192.0.2.1", [taken]) == ("0.0.0.0", [taken])
-    assert listening_place("127.0.0.1", [taken]) == ("127.0.0.1", [])
-    assert listening_place("localhost", []) == ("localhost", [])
+        assert choose_bind_address("127.0.0.1", [taken]) == ("127.0.0.1", [taken])
+        assert choose_bind_address("192.0.2.1", [taken]) == ("0.0.0.0", [taken])
+    assert choose_bind_address("127.0.0.1", [taken]) == ("127.0.0.1", [])
+    assert choose_bind_address("localhost", []) == ("localhost", [])
     # A machine's own host name often resolves to 127.0.1.1, which other machines cannot reach.
     found = {"node1": "127.0.1.1", "node2": "127.0.0.1"}
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_, **__: [(0, 0, 0, "", (found[host], 0))])
-    assert [listening_place(host, [])[0] for host in found] == ["0.0.0.0", "0.0.0.0"]
+    assert [choose_bind_address(host, [])[0] for host in found] == ["0.0.0.0", "0.0.0.0"]

@@ -170,7 +170,7 @@ BAD_FILES = [
 
 
 @pytest.mark.parametrize(("text", "said"), BAD_FILES, ids=lambda text: text[:40])
-def test_what_cannot_be_meant_is_refused_with_its_place(text, said):
+def test_invalid_input_is_rejected_with_its_location(text, said):
     with pytest.raises(BadHosts) as refused:
         read(text)
     assert mentions(str(refused.value), said)
@@ -199,6 +199,6 @@ def test_a_price_is_read_as_people_write_it(written, cents):
 
 
 @pytest.mark.parametrize("written", ["-1", "cheap", "nan"])
-def test_a_price_that_is_none_is_refused_with_its_line(written):
+def test_invalid_price_is_rejected_with_its_line_number(written):
     with raises_with(BadHosts, "3 price_per_hour", written):
         read(f"hosts:\n  a:\n    price_per_hour: '{written}'\n")

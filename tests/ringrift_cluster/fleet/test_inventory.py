@@ -34,7 +34,7 @@ def test_a_second_import_changes_what_is_different_and_no_more():
     assert changes[0].fields == {"port": ("22", "23")}
 
 
-def test_machines_are_held_against_the_nodes_that_are_up():
+def test_inventory_is_compared_with_running_nodes():
     machines = {
         "up": Machine(),
         "drained": Machine(),

@@ -127,7 +127,7 @@ def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
 
 
 def test_a_release_carries_the_tested_versions() -> None:
-    with zipfile.ZipFile(io.BytesIO(wheel.of_this_code().data)) as archive:
+    with zipfile.ZipFile(io.BytesIO(wheel.build_from_running_code().data)) as archive:
         assert archive.read(PINS_FILE) == (Path(__file__).parents[3] / "constraints.txt").read_bytes()
 
 

@@ -29,7 +29,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Pa
         folder = stand_ins(tmp_path / "bin", *facts)
         monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
         monkeypatch.setenv("HOME", str(tmp_path))
-        monkeypatch.setattr(node_service, "BOOTED", tmp_path)
+        monkeypatch.setattr(node_service, "SYSTEMD_RUNTIME_DIR", tmp_path)
         monkeypatch.setattr(os, "geteuid", lambda: 1017)
         monkeypatch.setattr(pwd, "getpwuid", lambda number: SimpleNamespace(pw_name="john.doe"))
         return folder
@@ -90,7 +90,7 @@ def test_the_reason_of_a_failure_is_known_also_where_the_journal_is_not(machine,
 
 # The process that starts `keep` exits immediately afterwards.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_node_that_the_script_kept_goes_over_to_systemd(machine, tmp_path):
+def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
     folder = machine("no-user", "lingering")
     before = Service(tmp_path / "n", "n")
     before.folder.mkdir()

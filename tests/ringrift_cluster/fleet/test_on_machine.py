@@ -19,7 +19,7 @@ from ringrift_cluster.fleet.wheel import NoWheel, Wheel
 from tests.support.libraries import lend_libraries
 from tests.support.messages import mentions, raises_with
 
-wheel_of = cache(wheel.of_this_code)
+wheel_of = cache(wheel.build_from_running_code)
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def prepare(node: Installation, made: Wheel, settings: Any = None, **files: byte
     return bool(node.do_prepare(given, made.filename, made.release, settings=settings)["changed"])
 
 
-def test_releases_lie_beside_each_other_and_a_link_says_which_is_next(node: Installation) -> None:
+def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: Installation) -> None:
     first, second = wheel_of("1.0"), wheel_of("2.0")
     for settings in (None, {}):
         with pytest.raises(ServiceFailed, match="fleet install n"):
@@ -69,7 +69,7 @@ def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
     node: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     prepare(node, wheel_of("1.0"), {"port": 1})
-    monkeypatch.setattr(on_machine, "LOOK_S", 0.0)
+    monkeypatch.setattr(on_machine, "POLL_INTERVAL_S", 0.0)
     looks = 0
 
     def answers(ready_after: int, pids: tuple[int, ...]) -> dict[str, Any]:
@@ -107,7 +107,7 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
                 told.append(sentence)
                 fcntl.flock(held, fcntl.LOCK_UN)  # The other installation finishes.
 
-        monkeypatch.setattr(node_service, "say", say)
+        monkeypatch.setattr(node_service, "report_progress", say)
         assert prepare(node, wheel_of("1.0"), {"port": 1})
     assert mentions(told[0], node.folder)
 
@@ -141,7 +141,7 @@ def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:
     node._delete_old("5")
     left = {path.name for path in releases.iterdir()}
     assert {"0", "5"} <= left
-    assert len(left) <= on_machine.KEPT + 2
+    assert len(left) <= on_machine.RETAINED_RELEASES + 2
 
 
 def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
     assert node._settings()["labels"] == given["labels"]
 
 
-def test_settings_that_an_earlier_release_wrote_as_json_are_mended(tmp_path: Path) -> None:
+def test_json_settings_from_an_earlier_release_are_repaired(tmp_path: Path) -> None:
     node = Installation(str(tmp_path), "n")
     node.folder.mkdir()
     path = node.folder / "node.toml"
@@ -182,9 +182,9 @@ def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
     made = wheel_of("1.0")
     path = tmp_path / made.filename
     path.write_bytes(made.data)
-    assert wheel.find(str(path)) == made == wheel.of_this_code("1.0")
+    assert wheel.find(str(path)) == made == wheel.build_from_running_code("1.0")
     for what in ("other.whl", str(tmp_path / "gone" / made.filename)):
         with raises_with(NoWheel, what):
             wheel.find(what)
     with pytest.raises(NoWheel, match="nonsense"):
-        wheel.of_commit("nonsense", tmp_path)
+        wheel.build_from_commit("nonsense", tmp_path)

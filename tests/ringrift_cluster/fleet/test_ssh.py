@@ -94,11 +94,11 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
             assert "--accept-new" not in str(caught.value)
 
 
-async def test_what_takes_long_is_told_meanwhile(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine(
         address="127.0.0.1", port=server.port, user=server.user, key_file=str(server.key_file), host_key=server.host_key
     )
-    monkeypatch.setattr(ssh, "FIRST_TOLD_S", 0.01)
+    monkeypatch.setattr(ssh, "FIRST_PROGRESS_DELAY_S", 0.01)
     told = asyncio.Event()
     shell = await Shell.open("n", machine, Access(str(tmp_path)), lambda sentence: (told.set(), said.append(sentence)))
     said: list[str] = []
@@ -158,9 +158,7 @@ async def test_a_configuration_that_cannot_be_read_is_named(config: bytes, said:
         await Shell.open("n", machine, way)
 
 
-async def test_hosts_to_go_through_are_those_of_the_machine_or_of_the_configuration(
-    openssh: Sshd, tmp_path: Path
-) -> None:
+async def test_jump_hosts_come_from_the_machine_or_the_ssh_configuration(openssh: Sshd, tmp_path: Path) -> None:
     inner = Machine(address="127.0.0.1", port=openssh.port)
     for machine, more in (
         (msgspec.structs.replace(inner, jump="door"), ""),
@@ -176,9 +174,7 @@ async def test_hosts_to_go_through_are_those_of_the_machine_or_of_the_configurat
             await Shell.open("n", machine, closed)
 
 
-async def test_a_new_key_of_a_host_on_the_way_is_not_taken_with_that_of_the_machine(
-    openssh: Sshd, tmp_path: Path
-) -> None:
+async def test_new_jump_host_key_is_not_accepted_with_the_machine_key(openssh: Sshd, tmp_path: Path) -> None:
     way, machine = configured(openssh, tmp_path), Machine(address="127.0.0.1", port=openssh.port, jump="door")
     (tmp_path / "known_hosts").write_text("")
     assert await ssh.new_host_key(machine, way) == ""

@@ -62,7 +62,7 @@ def test_followers_go_first_the_leader_last_and_each_that_is_left_out_has_a_reas
     ],
 )
 def test_a_voter_is_restarted_only_while_the_others_have_a_majority(states, may):
-    assert (update_order.why_not_restart("a", states) == "") is may
+    assert (update_order.restart_obstacle("a", states) == "") is may
 
 
 class Site:
@@ -166,7 +166,7 @@ def test_a_release_that_fails_on_a_follower_never_reaches_a_voter(fault, outcome
     assert site.running["f1"] == site.running["v1"] == "0.2.0-x"
 
 
-def test_a_voter_on_which_it_fails_is_the_last_one_that_gets_it():
+def test_rollout_stops_at_the_first_failed_voter():
     site = Site(v2="bad")
     found = updated(site)
     assert (found["v2"], found["v3"], found["v1"]) == (
@@ -202,7 +202,7 @@ def test_a_node_that_was_shut_down_is_started_or_called_down_and_never_unchanged
     site.down |= {"f1", "v2", "v3"}
     found = updated(site, restart=False)
     assert {name for name, outcome in found.items() if outcome is UpdateOutcome.DOWN} == site.down
-    assert UpdateOutcome.DOWN not in update.GOOD
+    assert UpdateOutcome.DOWN not in update.SUCCESSFUL_OUTCOMES
     # Stopped voters are restarted even though there is no quorum.
     found = updated(site)
     assert {name for name, outcome in found.items() if outcome is UpdateOutcome.STARTED} == {"f1", "v2", "v3"}

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.monitoring.alarm_webhook import LOOK_S, SETTLE_S, Alerts
+from ringrift_cluster.monitoring.alarm_webhook import DEBOUNCE_S, POLL_INTERVAL_S, AlertNotifier
 from statemachine.commands.work import AddWork
 from statemachine.query_results import Alarm
 from tests.ringrift_cluster.api.conftest import orders, services  # noqa: F401 - fixtures
@@ -46,7 +46,7 @@ class Told:
         self.now_s = 0.0
         self.alarms: tuple[Alarm, ...] = ()
         self.webhook = Webhook()
-        self._alerts = Alerts(
+        self._alerts = AlertNotifier(
             services.replica,
             "http://chat.test/hook",
             "http://10.0.0.1:8770",
@@ -58,7 +58,7 @@ class Told:
         async with httpx.AsyncClient(transport=httpx.MockTransport(self.webhook)) as http:
             until_s = self.now_s + seconds
             while self.now_s < until_s:
-                self.now_s += LOOK_S
+                self.now_s += POLL_INTERVAL_S
                 await self._alerts.poll(http)
 
 
@@ -75,33 +75,33 @@ def told(services: Services) -> Told:  # noqa: F811
 
 async def test_an_alarm_is_told_once_when_it_lasts_and_once_when_it_is_over(told: Told) -> None:
     told.alarms = (DISK,)
-    await told.wait(SETTLE_S / 2)
+    await told.wait(DEBOUNCE_S / 2)
     assert told.webhook.told == []
-    await told.wait(10 * SETTLE_S)
+    await told.wait(10 * DEBOUNCE_S)
     assert told.webhook.told == [("disk_filling", "firing")]
     assert DISK.headline in told.webhook.got[0]["text"]
     told.alarms = ()
-    await told.wait(3 * SETTLE_S)
+    await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == [("disk_filling", "firing"), ("disk_filling", "resolved")]
 
 
 async def test_work_that_waits_is_told_like_every_alarm_of_the_status(told: Told, replica: MemoryReplica) -> None:
     replica.run(AddWork(work="w", work_type="export"))
     replica.tick(3_600_000)
-    await told.wait(2 * SETTLE_S)
+    await told.wait(2 * DEBOUNCE_S)
     assert told.webhook.told == [("stalled/export", "firing")]
 
 
-async def test_a_flicker_is_not_told(told: Told) -> None:
+async def test_short_lived_alert_is_not_sent(told: Told) -> None:
     for _ in range(10):
         told.alarms = (DISK,)
-        await told.wait(SETTLE_S / 2)
+        await told.wait(DEBOUNCE_S / 2)
         told.alarms = ()
-        await told.wait(LOOK_S)
+        await told.wait(POLL_INTERVAL_S)
     assert told.webhook.told == []
 
 
-async def test_what_a_receiver_refuses_is_sent_again_more_and_more_seldom(told: Told) -> None:
+async def test_rejected_notification_is_retried_with_backoff(told: Told) -> None:
     told.alarms = (DISK,)
     told.webhook.status = 503
     await told.wait(3_600)
@@ -113,7 +113,7 @@ async def test_what_a_receiver_refuses_is_sent_again_more_and_more_seldom(told: 
 
 async def test_nothing_that_a_program_printed_is_sent(told: Told) -> None:
     told.alarms = (FAILED,)
-    await told.wait(2 * SETTLE_S)
+    await told.wait(2 * DEBOUNCE_S)
     assert told.webhook.told == [("failed_tests", "firing")]
     assert "hunter2" not in str(told.webhook.got)
 
@@ -124,8 +124,8 @@ async def test_a_voter_without_a_leader_says_so_and_one_that_follows_says_nothin
 ) -> None:
     told.alarms = (DISK,)
     replica.pretend(role="voter", leader_id="b")
-    await told.wait(3 * SETTLE_S)
+    await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == []
     replica.pretend(leader_id=None)
-    await told.wait(3 * SETTLE_S)
+    await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == [("no_leader", "firing")]

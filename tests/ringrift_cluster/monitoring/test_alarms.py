@@ -6,15 +6,19 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.monitoring import alarms as present
-from ringrift_cluster.monitoring.alarms import KnownWorries
-from ringrift_cluster.monitoring.kept import KEPT_MS, MORE_MS, SMALL
+from ringrift_cluster.monitoring.alarms import AlertSummaryCache
+from ringrift_cluster.monitoring.kept import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
 from statemachine.query_results import Alarm
 from statemachine.state import State
 from tests.support.grown import Size, grown
 
 
-@pytest.mark.parametrize(("nodes", "kept_ms"), [(SMALL, 0), (SMALL + 100, KEPT_MS + 100 * MORE_MS)])
-def test_alarms_are_as_old_as_the_cluster_is_large(nodes: int, kept_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("nodes", "kept_ms"), [(MAX_UNCACHED_NODES, 0), (MAX_UNCACHED_NODES + 100, BASE_TTL_MS + 100 * TTL_PER_NODE_MS)]
+)
+def test_alert_cache_lifetime_grows_with_cluster_size(
+    nodes: int, kept_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     state = grown(Size(nodes=nodes, configs=1, models=2, matches=0, waiting=0)).state
     found: list[int] = []
 
@@ -23,7 +27,7 @@ def test_alarms_are_as_old_as_the_cluster_is_large(nodes: int, kept_ms: int, mon
         return ()
 
     monkeypatch.setattr(present, "all_alarms", alarms)
-    known = KnownWorries()
+    known = AlertSummaryCache()
     begun = state.now_ms
     for later in (0, kept_ms - 1, kept_ms, kept_ms + 1):
         state.cluster = replace(state.cluster, clock_ms=begun + max(later, 0))

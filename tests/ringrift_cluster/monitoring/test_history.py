@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.figures import figures
+from ringrift_cluster.monitoring.figures import state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
-from ringrift_cluster.monitoring.history_store import KEEP_MIN, HistoryStore, means
+from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, step_means
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
@@ -38,14 +38,14 @@ def store(tmp_path: Path) -> HistoryStore:
 
 
 def test_a_value_counts_until_the_next_one_and_a_long_silence_is_a_gap() -> None:
-    assert means([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
-    assert means([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
-    assert means([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
-    assert means([(-5, 1.0)], 0, 10, 5) == [1, None]
-    assert means([], 0, 0, 5) == []
+    assert step_means([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
+    assert step_means([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
+    assert step_means([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
+    assert step_means([(-5, 1.0)], 0, 10, 5) == [1, None]
+    assert step_means([], 0, 0, 5) == []
 
 
-def test_what_does_not_change_takes_little_room(store: HistoryStore, tmp_path: Path) -> None:
+def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path) -> None:
     for minute in range(NOW_MIN, NOW_MIN + 600):
         store.add(minute, {"jobs": 12.0, "pending": float(minute % 7)})
     found = store.read(["*"], NOW_MIN, NOW_MIN + 600, 1)
@@ -63,7 +63,7 @@ def test_a_week_is_kept_and_less_when_it_needs_too_much_room(tmp_path: Path) -> 
         store.add(minute, {f"s{n}": float(minute * n) for n in range(100)})
     assert store.read(["s1"], NOW_MIN + 230, NOW_MIN + 240, 10)["s1"] != [None]
     assert store.read(["s1"], NOW_MIN, NOW_MIN + 10, 10)["s1"] == [None]
-    store.add(NOW_MIN + KEEP_MIN + 300, {"other": 1.0})
+    store.add(NOW_MIN + RETENTION_MIN + 300, {"other": 1.0})
     assert set(store.read(["*"], NOW_MIN, NOW_MIN + 1, 1)) == {"other"}
 
 
@@ -72,7 +72,7 @@ def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
     for name, load in (("new", MachineLoad(40, 2**30)), ("old", None)):
         cluster.apply(JoinPeer(name, 1, "boot", "follower", f"http://{name}:1", PeerFacts()))
         cluster.apply(RecordHeartbeats((Beat(name, 1, load=load),)))
-    found = figures(cluster.state)
+    found = state_metrics(cluster.state)
     assert (found["node/new/cpu_busy"], found["node/new/memory_free"]) == (40, 2**30)
     assert not {"node/old/cpu_busy", "node/old/memory_free"} & set(found)
 
@@ -220,6 +220,6 @@ def test_a_champion_is_rated_as_it_plays_most() -> None:
     assert champion_among(ranks[1:2]) is None
 
 
-def test_the_figures_of_a_node_are_for_its_owner_alone(tmp_path: Path) -> None:
+def test_history_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     HistoryStore(tmp_path / "history.sqlite").add(1, {"games": 1.0})
     assert [path.name for path in tmp_path.iterdir() if path.stat().st_mode & 0o077] == []

@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.diagnostics.why import MAX_ITEMS
 from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, late_work
-from ringrift_cluster.scheduler.placement import LONG_MS
+from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
@@ -62,14 +62,14 @@ def busy(*steps: Step, slots: int = 1) -> Cluster:
     return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
 
 
-def test_what_lets_more_urgent_work_pass_is_an_alarm_only_when_its_turn_should_have_come() -> None:
+def test_lower_priority_work_alerts_only_when_overdue() -> None:
     cluster = busy()
     assert late(cluster) == ()
-    assert late(cluster, LONG_MS - LATE_MS - 2_000) == ()
+    assert late(cluster, STARVATION_THRESHOLD_MS - LATE_MS - 2_000) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
 
 
-def test_what_gets_room_after_a_long_wait_is_an_alarm_only_when_it_does_not_start() -> None:
+def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     cluster = busy()
     assert late(cluster) == ()
     cluster.do(completed("s"))
@@ -91,7 +91,7 @@ def test_what_gets_room_after_a_long_wait_is_an_alarm_only_when_it_does_not_star
         ("workers claim it", busy().when(CancelWork("rating"), claimable("r", "evaluation"))),
     ],
 )
-def test_what_more_urgent_work_does_not_keep_waiting_is_an_alarm_beside_it(why: str, cluster: Cluster) -> None:
+def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: Cluster) -> None:
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"], why
 
 
@@ -104,12 +104,12 @@ def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None
     assert not late_work(cluster.when(node("c")).state)
 
 
-def test_a_kind_of_which_something_runs_is_none() -> None:
+def test_no_alert_for_a_work_type_with_running_jobs() -> None:
     cluster = given(template(), node("a", slots=1), item("w1"), item("w2"), bound("w1", "a"), started("w1"))
     assert late(cluster) == ()
 
 
-def test_what_waits_for_something_else_or_for_an_operator_is_none() -> None:
+def test_no_alert_for_work_waiting_on_a_dependency_or_operator() -> None:
     cluster = given(template(), node("a"), claimable("first", "export"), claimed("c1"))
     cluster.do(item("w", depends_on=("first",)))
     assert late(cluster) == ()

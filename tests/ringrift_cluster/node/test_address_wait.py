@@ -45,7 +45,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
 
     monkeypatch.setattr(socket.socket, "bind", bind)
     monkeypatch.setattr(process, "_serve", serve)
-    monkeypatch.setattr(address_wait, "RETRY_S", 0.001)
+    monkeypatch.setattr(address_wait, "RETRY_INTERVAL_S", 0.001)
     return simulated
 
 

@@ -46,7 +46,7 @@ def test_other_nodes_are_shown_a_proof_that_is_good_for_one_path() -> None:
     assert shown(one, "http://10.0.0.8:1/artifacts/x") == given, "it is nothing that could be used elsewhere"
 
 
-async def test_a_node_that_bought_its_token_learns_of_voters_that_were_added() -> None:
+async def test_node_with_an_exchanged_token_learns_of_new_voters() -> None:
     replica = MemoryReplica("n")
     one = NodeAuth("n", None, "own", ())
     url = "http://10.0.0.5:8770"
@@ -102,7 +102,7 @@ def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(credentials, "JOIN_PAUSE_S", 0.001)
 
 
-def test_a_node_buys_its_token_and_keeps_it_for_its_owner_alone(tmp_path: Path) -> None:
+def test_node_exchanges_join_token_and_stores_its_token_privately(tmp_path: Path) -> None:
     door = Door((0, ""), (503, "no_leader"), (401, "unauthorized"), (200, ""))
     own = joining(door, tmp_path)
     assert own is not None
@@ -114,7 +114,7 @@ def test_a_node_buys_its_token_and_keeps_it_for_its_owner_alone(tmp_path: Path) 
     assert own.encode() not in door.requests[0].content
 
 
-def test_a_node_that_was_cut_off_goes_on_with_the_secret_it_had_drawn(tmp_path: Path) -> None:
+def test_interrupted_join_reuses_the_generated_secret(tmp_path: Path) -> None:
     cut_off = Door((0, ""), (0, ""))
     assert joining(cut_off, tmp_path) is None
     again = Door((200, ""))
@@ -139,7 +139,7 @@ def test_a_node_that_is_not_let_in_says_why(answers: tuple[tuple[int, str], ...]
     assert credentials.read_own_token(tmp_path) is None
 
 
-def test_why_a_node_waits_is_logged_once_and_asked_ever_more_rarely(
+def test_join_wait_is_logged_once_and_retried_with_backoff(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     slept: list[float] = []

@@ -27,7 +27,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeConfig:
     monkeypatch.setattr(process, "_restart", lambda: BEGUN_ANEW)
     monkeypatch.setattr(process.log_format, "configure", lambda *_: None)
     monkeypatch.setattr(process.interpreter_tuning, "tune", lambda: None)
-    monkeypatch.setattr(disk_wait, "LOOK_S", 0.02)
+    monkeypatch.setattr(disk_wait, "POLL_INTERVAL_S", 0.02)
     http, raft = free_ports(2)
     flags = {"cluster": f"a=127.0.0.1:{http}/{raft}", "node_id": "a", "port": http, "data_dir": str(tmp_path / "d")}
     return resolve(load(flags), stored_id=None, hostname="box", fresh_id="a")
@@ -58,7 +58,7 @@ def test_a_node_on_a_full_disk_answers_why_until_there_is_room(
     asking.start()
     assert process.serve(config) == BEGUN_ANEW
     asking.join()
-    assert mentions(reasons[0], config.data_dir, disk_wait.DiskTrouble(errno.ENOSPC, config.data_dir, ""))
+    assert mentions(reasons[0], config.data_dir, disk_wait.DiskError(errno.ENOSPC, config.data_dir, ""))
     assert reasons[0] in capsys.readouterr().err
 
 
@@ -84,8 +84,8 @@ def test_a_failing_disk_ends_the_node_with_a_sentence(
 
 def test_a_disk_is_usable_when_there_is_room_to_work(config: NodeConfig, monkeypatch: pytest.MonkeyPatch) -> None:
     config.data_dir.mkdir()
-    trouble = disk_wait.DiskTrouble(errno.ENOSPC, config.data_dir / "raft" / "journal.db", "")
+    trouble = disk_wait.DiskError(errno.ENOSPC, config.data_dir / "raft" / "journal.db", "")
     (config.data_dir / "raft").mkdir()
     assert disk_wait._is_usable(trouble)
-    monkeypatch.setattr(disk_wait, "ROOM_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_wait, "MIN_FREE_BYTES", 1 << 60)
     assert not disk_wait._is_usable(trouble)

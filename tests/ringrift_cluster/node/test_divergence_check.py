@@ -24,7 +24,7 @@ RESUME = encode_command(PauseCluster(paused=False))
     ("refused", "voters", "alone"),
     [(0, 3, False), (1, 3, False), (2, 3, True), (2, 5, False), (3, 5, True), (1, 2, False), (0, 1, False)],
 )
-def test_only_a_majority_of_refusals_convicts_a_voter(refused: int, voters: int, alone: bool) -> None:
+def test_voter_diverges_only_if_a_majority_rejects_its_digest(refused: int, voters: int, alone: bool) -> None:
     assert is_outvoted(refused, voters) is alone
 
 
@@ -56,7 +56,7 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
     return asyncio.run(story())
 
 
-def test_voters_of_one_history_have_nothing_to_say(tmp_path: Path) -> None:
+def test_identical_voters_report_no_divergence(tmp_path: Path) -> None:
     assert compared(tmp_path) == [[], [], []]
 
 
@@ -67,9 +67,9 @@ def test_the_one_voter_with_another_state_stops_and_the_others_go_on(tmp_path: P
     assert second == third == []
 
 
-def test_a_voter_that_is_merely_ahead_is_not_convicted(tmp_path: Path) -> None:
+def test_voter_that_is_ahead_is_not_reported_as_diverged(tmp_path: Path) -> None:
     assert compared(tmp_path, behind=True) == [[], [], []]
 
 
-def test_nobody_is_convicted_by_voters_that_do_not_answer(tmp_path: Path) -> None:
+def test_unreachable_voters_do_not_count_toward_divergence(tmp_path: Path) -> None:
     assert compared(tmp_path, strays=1, down=("c",)) == [[], [], []]

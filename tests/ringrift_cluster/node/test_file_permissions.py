@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.clones import LOCATION_FILE
-from ringrift_cluster.node.file_permissions import PRIVATE, make_private
+from ringrift_cluster.node.file_permissions import PRIVATE_PATTERNS, make_private
 from ringrift_cluster.raft.data_dir import DataDir
 from tests.support.cluster import NodeProcess, eventually, free_ports
 
@@ -17,7 +17,7 @@ def open_to_others(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir() if path.stat().st_mode & 0o077}
 
 
-def test_what_lay_open_is_closed_and_spoken_of(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_loose_permissions_are_tightened_and_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     tmp_path.chmod(0o755)
     for name in ("jobs", "raft", "raft.removed-1234"):
         (tmp_path / name).mkdir(mode=0o755)
@@ -48,6 +48,10 @@ def test_a_node_in_a_directory_that_systemd_made_shows_others_its_name_alone(tmp
     try:
         eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready", 60.0)
         assert open_to_others(data) == {"lock", "node-id", LOCATION_FILE}
-        assert {path.name for pattern in PRIVATE for path in data.glob(pattern)} >= {"raft", "jobs", "ledger.sqlite"}
+        assert {path.name for pattern in PRIVATE_PATTERNS for path in data.glob(pattern)} >= {
+            "raft",
+            "jobs",
+            "ledger.sqlite",
+        }
     finally:
         voter.terminate()

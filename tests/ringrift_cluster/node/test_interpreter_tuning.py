@@ -53,7 +53,7 @@ for number in range(200):
 """
 
 
-def test_types_that_threads_meet_for_the_first_time_take_no_process_down() -> None:
+def test_concurrent_first_decoding_of_types_does_not_crash() -> None:
     code = RACE.replace("KNOW", "interpreter_tuning.prepare_decoders()")
     root = Path(__file__).parents[3]
     ended = subprocess.run([sys.executable, "-c", code], cwd=root, capture_output=True, timeout=120, check=False)

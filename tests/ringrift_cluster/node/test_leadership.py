@@ -18,7 +18,7 @@ def elections(replica: MemoryReplica) -> list[tuple[str, str]]:
 
 async def test_each_term_that_a_voter_leads_is_noted_once(monkeypatch, caplog) -> None:
     caplog.set_level("INFO", "ringrift.leadership")
-    monkeypatch.setattr("ringrift_cluster.node.leadership.CHECK_S", 0.0)
+    monkeypatch.setattr("ringrift_cluster.node.leadership.POLL_INTERVAL_S", 0.0)
     replica = MemoryReplica("a")
 
     async def turns() -> None:

@@ -7,10 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from executors.agent.agent import AgentFigures
+from executors.agent.agent import AgentStats
 from ringrift_cluster.node.local_agent import LocalAgent
 
-STATUS = AgentFigures(
+STATUS = AgentStats(
     incarnation=1, joined=True, index=7, preparing=0, running=2, stopping=0, waiting=3, reporting=0,
     started=9, restarted=4, completed=5, failed=1, last_pass_at_ms=1_700_000_000_000, not_ready="",
 )  # fmt: skip

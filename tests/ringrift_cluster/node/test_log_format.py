@@ -86,7 +86,7 @@ def test_a_traceback_is_one_field_of_the_line() -> None:
 
 
 @pytest.mark.parametrize("form", ["it took %s s", "event", ValueError("it took 3 s")])
-def test_a_library_s_sentence_is_an_event_too(form: object) -> None:
+def test_library_log_message_is_formatted_as_an_event(form: object) -> None:
     values = ("3",) if form == "it took %s s" else ()
     found = read(line_of(form, *values))
     assert list(found) == [*GIVEN, "event", "text"]

@@ -24,13 +24,13 @@ from executors.agent.agent import Agent
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.state_db import StateDbError
 from executors.backoff import Backoff
-from executors.storage.disk_errors import DiskTrouble
-from ringrift_cluster.api.context import ShutdownOrder
+from executors.storage.disk_errors import DiskError
+from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.derived_config import resolve
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.node import process
-from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP, check_follower, watch_for_itself
+from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP, check_follower, detect_self_follow
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.parts import AgentPart, BackgroundTasks
@@ -104,9 +104,7 @@ def test_an_agent_that_cannot_start_ends_its_node_with_a_sentence(tmp_path: Path
     assert "ledger.sqlite" in message
 
 
-async def test_an_agent_that_fails_at_work_is_followed_by_another_and_its_node_stays(
-    one: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_failed_agent_is_replaced_and_the_node_keeps_running(one: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringrift_cluster.supervise.BACKOFF", Backoff(0.01, 0.01))
 
     hired: list[str] = []
@@ -134,9 +132,7 @@ async def test_an_agent_that_fails_at_work_is_followed_by_another_and_its_node_s
         await tasks.stop(one.shutdown.order)
 
 
-async def test_an_agent_that_is_refused_takes_its_node_down_and_is_not_followed(
-    one: Node, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, capsys: pytest.CaptureFixture[str]) -> None:
     async def refused() -> None:
         raise AgentRefused("a newer process of f1 has joined; this one must stop")
 
@@ -200,7 +196,7 @@ def test_a_follower_whose_voter_is_itself_ends_with_a_sentence(one: Node, capsys
         replica = MemoryReplica()
         replica.says = replace(replica.says, ready=False)
         async with httpx.AsyncClient(transport=httpx.MockTransport(voter)) as http, asyncio.timeout(20):
-            await watch_for_itself(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
+            await detect_self_follow(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ringrift_cluster.node.lifecycle.SELF_CHECK_S", 0.01)
@@ -238,7 +234,7 @@ def test_a_disk_that_hangs_does_not_keep_a_node_from_leaving(tmp_path: Path) -> 
     assert "event=node_left" in voter.log
 
 
-def test_a_node_that_shall_begin_anew_leaves_that_to_its_service_manager_when_its_disk_hangs(tmp_path: Path) -> None:
+def test_restart_with_a_hung_disk_is_left_to_the_service_manager(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path)
     with hanging(voter, hang_on_disk) as hanging_node:
         voter.post("/admin/restart", {"reason": "a new release"})
@@ -246,12 +242,12 @@ def test_a_node_that_shall_begin_anew_leaves_that_to_its_service_manager_when_it
     assert "event=agent_left_behind" in voter.log
 
 
-def test_so_does_one_that_becomes_a_voter_or_ceases_to_be_one(one: Node) -> None:
-    assert one.shutdown.code_when_stuck == 0
+def test_role_change_with_a_hung_disk_is_left_to_the_service_manager(one: Node) -> None:
+    assert one.shutdown.stuck_exit_code == 0
     one.shutdown.change_role(NodeRole.VOTER, "f1 is a voter now")
-    assert one.shutdown.code_when_stuck == EXIT_RESTART
+    assert one.shutdown.stuck_exit_code == EXIT_RESTART
     one.shutdown.on_signal(signal.SIGTERM)
-    assert one.shutdown.code_when_stuck == 0
+    assert one.shutdown.stuck_exit_code == 0
 
 
 def test_a_voter_that_is_removed_since_its_disk_is_full_follows_all_the_same(one: Node) -> None:
@@ -276,7 +272,7 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
     monkeypatch.setattr(process, "archive_log", fails)
     with (
         socket.socket() as listener,
-        pytest.raises(SetupError, match=naming(one.config.data_dir, DiskTrouble(errno.EROFS, Path(), ""))),
+        pytest.raises(SetupError, match=naming(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
     ):
         asyncio.run(process._serve(one.config, listener))
 
@@ -334,7 +330,7 @@ def test_a_follower_that_cannot_follow_says_why(tmp_path: Path) -> None:
 
 
 def test_a_signal_to_leave_outweighs_a_restart_that_was_ordered_before_it(one: Node) -> None:
-    one.shutdown.begin(ShutdownOrder("a new release", stop_jobs=False, restart=True))
+    one.shutdown.begin(ShutdownRequest("a new release", stop_jobs=False, restart=True))
     assert one.shutdown.restarts
     one.shutdown.on_signal(signal.SIGTERM)
     assert not one.shutdown.restarts

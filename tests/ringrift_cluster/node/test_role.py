@@ -16,7 +16,7 @@ from tests.ringrift_cluster.raft.loopback import free_ports
 from tests.support.messages import naming
 
 
-async def test_one_that_stopped_by_itself_is_begun_again_or_says_why_not(tmp_path: Path) -> None:
+async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     given = {"cluster": "a=127.0.0.1:1", "node_id": "f1", "port": http, "raft_port": raft, "data_dir": str(tmp_path)}
     beside = LearnerLog(resolve(load(given), stored_id=None, hostname="box", fresh_id="f1"))

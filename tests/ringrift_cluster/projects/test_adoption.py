@@ -193,10 +193,10 @@ def test_what_is_wrong_with_a_file_is_named(checkout: Path, change: tuple[str, s
 
 
 def test_programs_without_an_environment_run_with_the_python_of_each_node(checkout: Path) -> None:
-    found = manifest.find(checkout, manifest.python_of(checkout, None))
+    found = manifest.find(checkout, manifest.find_python(checkout, None))
     assert not any("python" in stage.program.defaults for stage in found.stages)
     with pytest.raises(BadProject, match="--python"):
-        manifest.python_of(checkout, checkout / "none")
+        manifest.find_python(checkout, checkout / "none")
 
 
 def test_a_stage_with_a_shipped_template_may_change_its_fields(checkout: Path) -> None:
@@ -222,9 +222,9 @@ def test_a_training_without_steps_is_tried_with_the_names_that_the_loop_gives(ch
 @pytest.mark.parametrize("python", [None, Path(sys.executable)])
 def test_a_folder_that_is_missing_or_has_no_file_is_named(tmp_path: Path, python: Path | None) -> None:
     with raises_with(BadProject, tmp_path, manifest.FILE):
-        manifest.python_of(tmp_path, python)
+        manifest.find_python(tmp_path, python)
     with raises_with(BadProject, tmp_path / "none"):
-        manifest.python_of(tmp_path / "none", python)
+        manifest.find_python(tmp_path / "none", python)
 
 
 def test_a_ringrift_checkout_is_known_by_its_scripts(tmp_path: Path) -> None:
@@ -239,7 +239,7 @@ def test_a_ringrift_checkout_is_known_by_its_scripts(tmp_path: Path) -> None:
         assert (config.selfplay.stage.needs is None) is gpus
         assert config.selfplay.stage.template == plays_with
     with pytest.raises(BadProject, match="--python"):
-        manifest.python_of(tmp_path, None)
+        manifest.find_python(tmp_path, None)
 
 
 def test_a_parser_is_asked_for_choices_and_unknown_options(tmp_path: Path) -> None:
@@ -281,7 +281,7 @@ def test_an_adapter_is_asked_for_its_options_and_those_of_its_script(adapter: st
 
 def test_every_shipped_template_can_be_placed() -> None:
     for path in manifest.TEMPLATES.glob("*.json"):
-        template = manifest.placed(manifest.shipped(path.stem), Path("/opt/x"), "/venv/bin/python")
+        template = manifest.placed(manifest.builtin_template(path.stem), Path("/opt/x"), "/venv/bin/python")
         assert replace(template, tree="").tree == ""
 
 

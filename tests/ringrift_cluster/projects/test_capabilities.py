@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.projects import manifest
-from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials, fitted, measure
+from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials, fit_project, measure
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose
 from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
 from tests.support.messages import mentions
@@ -75,7 +75,7 @@ def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_
     assert any("100%" in note for note in found.notes)
     known = manifest.game_config(checkout, "race_2p")
     for known_before, cap in ((None, 1_000), (known, known.gate.cap_games)):
-        loop = fitted(checkout, found, 2, 2, known_before)
+        loop = fit_project(checkout, found, 2, 2, known_before)
         assert loop.stages[-1].program.seats_a is None
         assert manifest.game_config(loop, "race_2p").gate.cap_games == cap
 
@@ -90,7 +90,7 @@ def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> No
     assert (found.baselines, found.fixed_games) == ((), 7)
     said = "; ".join(found.notes)
     assert mentions(said, "random 7 {seed}")
-    selfplay = manifest.game_config(fitted(checkout, found, 2, 2, None), "race_2p").selfplay
+    selfplay = manifest.game_config(fit_project(checkout, found, 2, 2, None), "race_2p").selfplay
     assert (selfplay.games_per_job, selfplay.job_ms) == (7, 0)
 
 
@@ -101,7 +101,7 @@ def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_p
     assert "{seed}" in "; ".join(found.notes)
 
 
-def test_a_model_that_only_its_training_can_read_is_no_model(tmp_path: Path) -> None:
+def test_model_readable_only_by_training_is_invalid(tmp_path: Path) -> None:
     _, found = found_in(tmp_path, {'"weights " + str': '"wheights " + str'})
     (failed,) = found.failed
     assert failed.stage == "selfplay"
@@ -110,7 +110,7 @@ def test_a_model_that_only_its_training_can_read_is_no_model(tmp_path: Path) -> 
 
 @settings(derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(start_s=st.floats(0.3, 19), game_s=st.floats(0.001, 5))
-def test_a_few_runs_tell_the_start_from_the_games(start_s: float, game_s: float) -> None:
+def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s: float) -> None:
     spent = []
 
     def run(games: int) -> tuple[int, float]:

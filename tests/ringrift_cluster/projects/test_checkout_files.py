@@ -35,7 +35,7 @@ def repository(tmp_path: Path) -> Path:
     return folder
 
 
-def test_all_that_git_does_not_ignore_travels_and_what_each_machine_makes_itself_stays(repository: Path) -> None:
+def test_ignored_and_machine_generated_files_are_not_uploaded(repository: Path) -> None:
     found = checkout_files.find(repository)
     assert sorted(found.paths) == [".gitignore", "größe.py", "play.py", "removed.py", "venv/tracked"]
     assert (found.commit, found.clean) == (git(repository, "rev-parse", "HEAD"), True)
@@ -47,9 +47,7 @@ def test_all_that_git_does_not_ignore_travels_and_what_each_machine_makes_itself
     assert not found.clean
 
 
-def test_files_of_submodules_travel_and_one_without_files_is_named(
-    repository: Path, tmp_path: Path, monkeypatch
-) -> None:
+def test_submodules_are_uploaded_and_empty_ones_are_reported(repository: Path, tmp_path: Path, monkeypatch) -> None:
     git(tmp_path, "clone", "-q", str(repository), "engine")
     git(repository, "submodule", "add", "-q", str(tmp_path / "engine"), "lib/engine")
     git(repository, "commit", "-qm", "2")
@@ -68,7 +66,7 @@ def test_files_of_submodules_travel_and_one_without_files_is_named(
     assert fresh.clean
 
 
-def test_links_that_lead_out_of_the_checkout_stay_at_home_and_are_named(repository: Path, tmp_path: Path) -> None:
+def test_links_outside_the_checkout_are_skipped_and_reported(repository: Path, tmp_path: Path) -> None:
     write(tmp_path, "elsewhere/openings.txt")
     for name, end in (
         ("gone.py", "/Users/a/gone.py"),
@@ -83,7 +81,7 @@ def test_links_that_lead_out_of_the_checkout_stay_at_home_and_are_named(reposito
     assert not {*found.outward} & {*found.paths}
 
 
-def test_a_folder_of_a_repository_travels_without_the_rest(repository: Path) -> None:
+def test_subdirectory_is_uploaded_without_the_rest_of_the_repository(repository: Path) -> None:
     write(repository, "engines/a/play.py", "engines/b/play.py")
     git(repository, "add", "-A")
     git(repository, "commit", "-qm", "2")
@@ -93,7 +91,7 @@ def test_a_folder_of_a_repository_travels_without_the_rest(repository: Path) -> 
     assert found.clean
 
 
-def test_a_folder_without_git_travels_without_what_its_gitignore_names(tmp_path: Path) -> None:
+def test_directory_without_git_respects_its_gitignore(tmp_path: Path) -> None:
     write(tmp_path, "play.py", "sub/a.py", "sub/out/x", "data/x", "logs/x", ".venv/x", "sub/.pytest_cache/x", "a.log")
     write(tmp_path, ".gitignore", text="# made\n\n*.log\n/data/\nsub/out\nlogs\n!kept\n")
     (tmp_path / "link").symlink_to("sub")
@@ -103,7 +101,7 @@ def test_a_folder_without_git_travels_without_what_its_gitignore_names(tmp_path:
     assert (found.commit, found.clean) == ("", True)
 
 
-def test_a_folder_that_a_repository_around_it_ignores_travels_like_one_without_git(repository: Path) -> None:
+def test_ignored_directory_is_uploaded_like_one_without_git(repository: Path) -> None:
     write(repository, "data/project/play.py")
     assert checkout_files.find(repository / "data/project").paths == ("play.py",)
 

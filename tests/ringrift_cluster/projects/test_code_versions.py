@@ -59,16 +59,16 @@ def test_what_git_ignores_is_missed_by_a_trial_and_named(checkout: Path, tmp_pat
     write(checkout, "tables.py", text="")
     write(checkout, "play.py", text=line)
     problem = tried(checkout, tmp_path / "a")["selfplay"]
-    told = code_versions.forgotten(problem, checkout, tmp_path / "a/othello")
+    told = code_versions.unpacked_file_hint(problem, checkout, tmp_path / "a/othello")
     assert mentions(told, lost, checkout)
-    assert code_versions.forgotten("SyntaxError in play.py, line 3", checkout, tmp_path / "a/othello") == ""
+    assert code_versions.unpacked_file_hint("SyntaxError in play.py, line 3", checkout, tmp_path / "a/othello") == ""
 
 
 def test_a_failed_program_that_reads_a_list_of_files_is_told_of_the_files_themselves(checkout: Path) -> None:
     write(checkout, manifest.FILE, text=FILE.replace("{each:games}", "{inputs:games}"))
     stages = [StageResult(name, name, "JSONDecodeError") for name in ("export", "training")]
     found = manifest.find(checkout, "")
-    listed, other = (stage.problem for stage in code_versions.explained(stages, found, checkout))
+    listed, other = (stage.problem for stage in code_versions.add_failure_hints(stages, found, checkout))
     assert mentions(listed, "JSONDecodeError {inputs:games} {each:games}")
     assert other == "JSONDecodeError"
 
@@ -110,7 +110,7 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
     ],
 )
 def test_the_python_of_an_environment_that_the_build_makes_is_found(run, python) -> None:
-    assert Build(run).python_made() == python
+    assert Build(run).built_python() == python
 
 
 def test_a_version_names_its_commit_and_whether_files_differ_from_it(checkout: Path, tmp_path: Path) -> None:

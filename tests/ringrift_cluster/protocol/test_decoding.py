@@ -68,7 +68,7 @@ def test_an_unknown_field_names_the_known_ones_with_the_nearest_first(raw: bytes
         read(raw)
 
 
-def test_other_names_of_a_field_are_taken_wherever_it_stands() -> None:
+def test_field_aliases_are_accepted_at_any_depth() -> None:
     raw = b'{"config_key": "a", "rows": [{"config_key": "b"}, {}], "named": {"x": {"config_key": "c"}}}'
     assert read(raw) == Outer("a", None, [Inner("b"), Inner()], {"x": Inner("c")})
     assert decode_values({"config_key": "a"}, Outer) == Outer("a")
@@ -131,6 +131,6 @@ def test_a_setting_names_its_known_fields() -> None:
         (b'{"config": 1}', "Expected `str`, got `int`"),
     ],
 )
-def test_json_that_is_none_is_explained(raw: bytes, said: str) -> None:
+def test_invalid_json_is_explained(raw: bytes, said: str) -> None:
     with pytest.raises(Undecodable, match=said):
         read(raw)

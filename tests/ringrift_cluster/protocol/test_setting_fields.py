@@ -38,7 +38,7 @@ def plain():
         ("gate.stage.needs", '{"gpus": 1}', {"gpus": 1}),
     ],
 )
-def test_what_stands_in_a_field_decides_how_its_new_value_is_read(path, given, new):
+def test_current_field_value_determines_how_the_new_value_is_parsed(path, given, new):
     value = plain()
     assert setting_fields.change_field("config/x", value, path, given) == new
     assert setting_fields.find_object(value, path)[path.rpartition(".")[2]] == new
@@ -63,10 +63,10 @@ def test_what_cannot_be_read_changes_nothing_and_says_why(path, given, said):
 
 def test_only_a_parameter_that_is_not_there_yet_has_to_be_one_that_the_template_reads():
     value, template = plain(), Template(("train", "{rate}", "{steps}"))
-    assert setting_fields.template_asked("training.stage.params.rate", value) == ""
-    assert setting_fields.template_asked("weight", value) == ""
-    assert setting_fields.template_asked("steps.export.stage.params.size", value) == "train"
-    assert setting_fields.unread("training.stage.params.steps", "train", template) == ""
-    problem = setting_fields.unread("a.params.stesp", "train", template)
+    assert setting_fields.template_for_new_parameter("training.stage.params.rate", value) == ""
+    assert setting_fields.template_for_new_parameter("weight", value) == ""
+    assert setting_fields.template_for_new_parameter("steps.export.stage.params.size", value) == "train"
+    assert setting_fields.unused_parameter_error("training.stage.params.steps", "train", template) == ""
+    problem = setting_fields.unused_parameter_error("a.params.stesp", "train", template)
     assert "stesp" in problem
     assert "steps, rate" in problem

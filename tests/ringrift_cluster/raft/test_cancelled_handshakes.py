@@ -15,7 +15,7 @@ from tests.support.pki import Authority
 
 
 @pytest.mark.parametrize("side", ["accepts", "dials"])
-async def test_the_other_end_is_not_waited_for(tmp_path, monkeypatch, side):
+async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path, monkeypatch, side):
     tls, loop = Tls(Authority(tmp_path / "pki").issue("a")), asyncio.get_running_loop()
     lost = asyncio.Event()
 

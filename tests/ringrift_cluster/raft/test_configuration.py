@@ -75,7 +75,7 @@ class Leading(Guarded):
 
 
 class TestTheListInEffect:
-    def test_it_counts_from_the_append_and_goes_with_the_entry(self, tmp_path):
+    def test_voter_list_applies_on_append_and_reverts_on_truncation(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         assert voter.node.membership.voters == ("a", "b")
@@ -100,7 +100,7 @@ class TestTheListInEffect:
         assert again.node.membership.voters == ("a", "b", "c", "d")
         assert again.node.membership.quorum == 3
 
-    def test_an_entry_that_names_nobody_is_no_list(self, tmp_path):
+    def test_entry_without_voters_is_not_a_voter_list(self, tmp_path):
         voter = Guarded(tmp_path)
         bad = b"\x02" + encode_entry(1, 0, [encode_command(AddWork(work="w", work_type="t"))])
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), (bad, 3, 1)]))
@@ -159,7 +159,7 @@ class TestOneAtATime:
             leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last))
         assert leader.node.membership.voters == ("a", "b")
 
-    def test_what_remains_must_have_a_majority_that_answers(self, tmp_path):
+    def test_remaining_voters_must_have_a_reachable_majority(self, tmp_path):
         leader = Leading(tmp_path)
         leader.wait(1.5)
         last = leader.node.journal.last_index
@@ -173,7 +173,7 @@ class TestOneAtATime:
         assert mentions(leader.refused(), "b")
         assert leader.counted == ("a", "b", "c")
 
-    def test_a_voter_that_this_leader_has_not_heard_yet_is_not_counted_on(self, tmp_path):
+    def test_voter_that_has_not_responded_is_not_counted_as_reachable(self, tmp_path):
         leader = Leading(tmp_path)
         leader.remove("b")
         assert leader.counted == ("a", "b", "c")
@@ -193,7 +193,7 @@ class TestOneAtATime:
         leader.settle("c")
         assert leader.counted == ("a", "c")
 
-    def test_one_that_cannot_be_added_is_told_why_it_was_turned_away(self, tmp_path):
+    def test_failed_voter_addition_reports_why_the_node_was_rejected(self, tmp_path):
         leader = Leading(tmp_path)
         joins = VoterInfo("d", "d:1", "http://d", "log-of-d")
         membership_change.add(leader.node, joins, "", 2.0, leader.outcomes.append)
@@ -224,7 +224,7 @@ class TestOneAtATime:
 
 
 class TestTheOneThatGoes:
-    def test_it_is_sent_nothing_of_it_before_it_is_committed(self, tmp_path):
+    def test_removed_voter_is_not_sent_its_removal_before_the_commit(self, tmp_path):
         leader = Leading(tmp_path)
         leader.settle("b", "c")
         leader.remove("c")
@@ -234,7 +234,7 @@ class TestTheOneThatGoes:
         leader.wait(0.2)
         assert "c" in {peer for peer, _ in leader.take(AppendEntries)}
 
-    def test_it_stops_once_it_knows_that_it_is_committed(self, tmp_path):
+    def test_removed_voter_stops_once_its_removal_is_committed(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
         voter.wait(3.0)
@@ -242,7 +242,7 @@ class TestTheOneThatGoes:
         with pytest.raises(Removed, match=naming("b", "c")):
             voter.get("b", AppendEntries(1, 3, 3, 1, []))
 
-    def test_late_acknowledgements_of_it_stop_nobody(self, tmp_path):
+    def test_late_acknowledgements_from_a_removed_voter_are_harmless(self, tmp_path):
         leader = Leading(tmp_path)
         leader.settle("b", "c")
         leader.remove("c")
@@ -266,7 +266,7 @@ class TestTheOneThatGoes:
                 return
         raise AssertionError("no election was held")
 
-    def test_one_that_was_away_is_told_by_those_that_know(self, tmp_path):
+    def test_offline_voter_learns_of_its_removal_from_peers(self, tmp_path):
         other = Guarded(tmp_path / "a")
         other.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         told = other.node.membership.judge(hello("c", configured=2))
@@ -285,7 +285,7 @@ class TestTheLogOfAVoter:
         assert voter.node.membership.judge(hello("c")).reason == "other_log"
         assert not voter.node.membership.judge(hello("c", log="new")).reason
 
-    def test_who_knows_a_later_list_is_let_in(self, tmp_path):
+    def test_peer_with_a_newer_voter_list_is_admitted(self, tmp_path):
         voter = Guarded(tmp_path)
         assert voter.node.membership.judge(hello("d")).reason == "not_a_voter"
         assert not voter.node.membership.judge(hello("d", configured=9)).reason
@@ -298,7 +298,7 @@ class TestTheLogOfAVoter:
         voter.get("b", AppendEntries(1, 3, 3, 1, []))
         assert voter.node.membership.judge(hello("c")).reason == "removed"
 
-    def test_one_that_joins_follows_and_does_not_campaign_until_it_is_named(self, tmp_path):
+    def test_joining_node_does_not_campaign_until_it_is_a_voter(self, tmp_path):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
         log = joins.node.membership.log_id
         assert joins.node.membership.judge(hello("b")).reason == "not_a_voter"
@@ -316,14 +316,14 @@ class TestTheLogOfAVoter:
         assert joins.take(PreVote)
 
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
-    def test_a_voter_that_lags_cannot_end_one_that_joins(self, tmp_path, reason):
+    def test_lagging_voter_cannot_stop_a_joining_node(self, tmp_path, reason):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
         joins.node.membership.answered(hello("b", configured=3), Welcome(reason, "b knows d by its log of last week"))
         joins.turn()
         assert joins.node.halted is None
 
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
-    def test_nor_one_that_was_named_while_that_voter_answered(self, tmp_path, reason):
+    def test_lagging_voter_cannot_stop_a_newly_added_voter(self, tmp_path, reason):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
         log = joins.node.membership.log_id
         joins.greet("b", configured=3)
@@ -341,7 +341,7 @@ class TestTheLogOfAVoter:
             joins.turn()
 
 
-def test_lists_that_differ_in_one_voter_have_majorities_that_meet():
+def test_majorities_overlap_when_lists_differ_by_one_voter():
     for size in range(1, 8):
         small, large = Configuration(1, voters(*"abcdefgh"[:size])), Configuration(2, voters(*"abcdefgh"[: size + 1]))
         assert small.quorum + large.quorum > size + 1

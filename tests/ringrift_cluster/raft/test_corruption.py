@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import JournalDamaged, MembersContradict, RaftError
+from ringrift_cluster.raft.errors import JournalDamaged, NodeIdMismatch, RaftError
 from ringrift_cluster.raft.log import REGULAR
 from ringrift_cluster.raft.log_store import Mark, SqliteStore, encode_mark, mark_path
 from ringrift_cluster.raft.messages import AppendEntries, LogEntry
@@ -368,13 +368,13 @@ ELSEWHERE = {"journal of another voter", "directory of another voter"}
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_damage_is_named_or_changes_nothing(name: str, samples: Samples, tmp_path: Path) -> None:
+def test_corruption_is_reported_or_harmless(name: str, samples: Samples, tmp_path: Path) -> None:
     sample, damage, values = CASES[name]
     root = tmp_path / "a"
     shutil.copytree(getattr(samples, sample), root)
     damage(root, samples)
     if values:
-        expected = MembersContradict if name in ELSEWHERE else JournalDamaged
+        expected = NodeIdMismatch if name in ELSEWHERE else JournalDamaged
         with pytest.raises(expected, match=naming(*values)) as refused:
             content(root)
         assert "\n" not in str(refused.value)
@@ -383,7 +383,7 @@ def test_damage_is_named_or_changes_nothing(name: str, samples: Samples, tmp_pat
 
 
 @pytest.mark.parametrize("name", sorted(CASES.keys() - ELSEWHERE))
-def test_verify_names_what_a_start_refuses(name: str, samples: Samples, tmp_path: Path) -> None:
+def test_verify_reports_the_corruption_that_prevents_startup(name: str, samples: Samples, tmp_path: Path) -> None:
     sample, damage, values = CASES[name]
     root = tmp_path / "a"
     shutil.copytree(getattr(samples, sample), root)
@@ -403,7 +403,7 @@ def test_verify_names_what_a_start_refuses(name: str, samples: Samples, tmp_path
     [("stopped", "journal.db", 97), ("killed", "journal.db-wal", 997), ("stopped", "journal.mark", 1)],
 )
 @pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long("fuzz"))])
-def test_a_flipped_bit_anywhere_is_named_or_changes_nothing(
+def test_any_flipped_bit_is_reported_or_harmless(
     sample: str, file: str, step: int, stride: int, samples: Samples, tmp_path: Path
 ) -> None:
     source = getattr(samples, sample)
@@ -439,7 +439,7 @@ def test_a_voter_is_read_the_same_whatever_its_directory_is_called(name: str, sa
     assert sorted(p.name for p in tmp_path.iterdir()) == sorted(["plain", name])
 
 
-def test_the_sound_samples_open_alike(samples: Samples, tmp_path: Path) -> None:
+def test_undamaged_samples_have_the_same_content(samples: Samples, tmp_path: Path) -> None:
     for sample in (samples.stopped, samples.killed):
         shutil.copytree(sample, tmp_path / sample.name)
         assert content(tmp_path / sample.name) == samples.sound

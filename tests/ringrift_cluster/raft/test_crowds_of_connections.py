@@ -14,7 +14,12 @@ from asyncio import sslproto
 import psutil
 import pytest
 
-from ringrift_cluster.connections.listener import MAX_PENDING, PendingConnection, PendingConnections, origin_of
+from ringrift_cluster.connections.listener import (
+    MAX_PENDING,
+    PendingConnection,
+    PendingConnections,
+    connection_limit_key,
+)
 from ringrift_cluster.raft import transport
 from ringrift_cluster.security.tls import Tls
 from tests.ringrift_cluster.raft.loopback import Loopback, add, until
@@ -27,7 +32,7 @@ def connection(origin: str, *, greeted: bool = False) -> PendingConnection:
 
 
 class TestPendingConnections:
-    def test_none_is_closed_while_there_is_room(self):
+    def test_no_connection_is_evicted_below_the_limit(self):
         pending = PendingConnections(3)
         assert [pending.add(connection("x")) for _ in range(3)] == [None] * 3
 
@@ -48,7 +53,7 @@ class TestPendingConnections:
         pending.add(other)
         assert pending.add(connection("z")) is other
 
-    def test_the_largest_crowd_gives_way_oldest_first(self):
+    def test_oldest_connection_of_the_busiest_host_is_evicted_first(self):
         pending = PendingConnections(4)
         alone = connection("x")
         crowd = [connection("y") for _ in range(3)]
@@ -58,17 +63,21 @@ class TestPendingConnections:
         assert pending.add(connection("z")) is crowd[1]
         assert len(pending) == 4
 
-    def test_a_newcomer_is_heard_before_it_is_judged(self):
+    def test_new_connection_is_not_evicted_before_it_can_identify_itself(self):
         pending = PendingConnections(1)
         first, second = connection("x", greeted=True), connection("y")
         pending.add(first)
         assert pending.add(second) is first
 
     def test_an_ipv6_network_counts_as_one_host(self):
-        assert origin_of("2001:db8::1") == origin_of("2001:db8::ffff:1") != origin_of("2001:db8:0:1::1")
-        assert origin_of("::ffff:10.0.0.1") == "10.0.0.1"
-        assert origin_of("fe80::1%eth0") == origin_of("fe80::2%eth0")
-        assert origin_of("a name") == "a name"
+        assert (
+            connection_limit_key("2001:db8::1")
+            == connection_limit_key("2001:db8::ffff:1")
+            != connection_limit_key("2001:db8:0:1::1")
+        )
+        assert connection_limit_key("::ffff:10.0.0.1") == "10.0.0.1"
+        assert connection_limit_key("fe80::1%eth0") == connection_limit_key("fe80::2%eth0")
+        assert connection_limit_key("a name") == "a name"
 
 
 def shake(one: socket.socket, context: ssl.SSLContext) -> None:
@@ -105,11 +114,11 @@ class TestAFlood:
         [(Loopback, False, 2000), (Certified, False, 400), (Certified, True, 150)],
         ids=["plain", "TLS without a handshake", "a certificate of no voter"],
     )
-    def test_voters_come_back_and_commit_while_thousands_of_idle_connections_knock(
+    def test_voters_reconnect_and_commit_during_a_connection_flood(
         self, tmp_path, cluster_kind, known, usual, monkeypatch
     ):
         # On a busy machine, connections open slowly, and the first ones would time out before the limit is reached.
-        monkeypatch.setattr(transport, "HANDSHAKE_S", 60.0)
+        monkeypatch.setattr(transport, "HANDSHAKE_TIMEOUT_S", 60.0)
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", usual)), hard - 500)
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -151,7 +160,7 @@ class TestAFlood:
                 one.close()
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
-    def test_who_was_sent_away_during_its_handshake_leaves_nothing_for_the_collector(self, tmp_path):
+    def test_connections_evicted_during_handshake_are_freed_without_gc(self, tmp_path):
         held: list[socket.socket] = []
 
         async def story():

@@ -22,7 +22,7 @@ class TestAcksAndVotesWaitForTheDisk:
         stock.append(1, 1, 0, entries(2, 2, 1))
         assert stock.take("next_node_idx")[0]["success"]
 
-    def test_an_ack_leaves_after_the_sync(self, tmp_path):
+    def test_ack_is_sent_after_fsync(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         voter.node.append()
@@ -33,7 +33,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.commit()
         assert [m for _, m in voter.sent] == [AppendReply(1, 3, True, 2)]
 
-    def test_a_vote_leaves_after_the_sync(self, tmp_path):
+    def test_vote_is_sent_after_fsync(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.node.deliver("c", RequestVote(4, 9, 3))
         voter.node.append()
@@ -43,11 +43,11 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.commit()
         assert voter.take(Vote) == [("c", Vote(4))]
 
-    def test_a_request_for_votes_leaves_after_its_term_is_durable(self, tmp_path):
+    def test_vote_request_is_sent_after_its_term_is_durable(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.raft.deadline = 0.0
-        voter.node.election.ordered_in = voter.raft.term
+        voter.node.election.timeout_now_term = voter.raft.term
         voter.node.commit()
         assert voter.raft.term == 2
         assert not voter.take(RequestVote)
@@ -55,7 +55,7 @@ class TestAcksAndVotesWaitForTheDisk:
         assert voter.disk.facts["term"] == "2"
         assert len(voter.take(RequestVote)) == 2
 
-    def test_a_leaders_appends_leave_before_its_own_sync_and_commit_after_it(self, tmp_path):
+    def test_leader_sends_appends_before_fsync_and_commits_after_it(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         answers = []
@@ -73,7 +73,7 @@ class TestAcksAndVotesWaitForTheDisk:
         assert isinstance(answers[0], Proposed)
         assert index in voter.disk.entries
 
-    def test_everything_that_gathered_is_one_write(self, tmp_path):
+    def test_pending_changes_are_batched_into_one_write(self, tmp_path):
         voter = Guarded(tmp_path)
         writes = []
         voter.disk.write = writes.append  # type: ignore[method-assign]
@@ -91,7 +91,7 @@ class TestAcksAndVotesWaitForTheDisk:
         assert voter.raft.commit == 5
         assert not writes
 
-    def test_a_failed_write_leaves_the_turn(self, tmp_path):
+    def test_write_failure_propagates_out_of_the_turn(self, tmp_path):
         voter = Guarded(tmp_path)
 
         def fail(batch: object) -> None:
@@ -123,7 +123,7 @@ class TestARestartKeepsWhatWasAcknowledged:
         assert [e[1] for e in stock.log[:]] == [5, 6]
 
     def _snapshot(self, voter: Guarded) -> int:
-        snapshots.want(voter.node, 0, lambda file: None)
+        snapshots.request_snapshot(voter.node, 0, lambda file: None)
         voter.turn()
         job = voter.node.take_task()
         assert job is not None
@@ -142,7 +142,7 @@ class TestARestartKeepsWhatWasAcknowledged:
         assert again.node.journal.last_index == 9
         assert again.node.machine.chain == voter.node.machine.chain
 
-    def test_term_and_vote_come_back(self, tmp_path):
+    def test_term_and_vote_survive_a_restart(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.get("c", RequestVote(4, 9, 3))
         again = Guarded(tmp_path, disk=voter.disk, time=voter.time)

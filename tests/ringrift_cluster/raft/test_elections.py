@@ -29,7 +29,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
             stock.doTick()
         assert stock.raft.term >= 5
 
-    def test_a_passed_deadline_asks_first_and_changes_nothing(self, tmp_path):
+    def test_election_timeout_starts_a_pre_vote_without_changing_state(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=3, last=4)
         voter.wait(5.0)
@@ -62,7 +62,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         voter.turn()
         assert (voter.raft.term, voter.take(RequestVote)) == (question.term, [])
 
-    def test_grants_in_hand_do_not_outlive_a_vote_for_another(self, tmp_path):
+    def test_pre_vote_grants_are_discarded_after_voting_for_another_node(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.wait(1.1)
         question = voter.take(PreVote)[-1][1]
@@ -72,7 +72,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         assert (voter.raft.term, voter.take(RequestVote)) == (question.term, [])
         assert voter.take(PreVote)[0][1].term == question.term + 1
 
-    def test_a_leader_that_speaks_ends_the_round(self, tmp_path):
+    def test_message_from_the_leader_cancels_the_pre_vote(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.wait(1.1)
         question = voter.take(PreVote)[-1][1]
@@ -81,7 +81,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         assert voter.raft.term == 1
 
     @pytest.mark.parametrize("changes", [{}, {"voters": (), "node_id": "d", "join": False}], ids=["voter", "joins"])
-    def test_a_deadline_that_passes_after_we_looked_begins_no_election(self, tmp_path, changes):
+    def test_timeout_after_the_deadline_check_starts_no_election(self, tmp_path, changes):
         """pysyncobj reads the clock again after we do, and any amount of time can pass in between."""
         voter = Guarded(tmp_path, **changes)
         if not voter.node.membership.others:
@@ -94,7 +94,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         assert voter.raft.term == 0
         assert voter.node.status.role in ("voter", "learner")
 
-    def test_it_is_refused_while_the_leader_is_heard(self, tmp_path):
+    def test_pre_vote_is_refused_while_the_leader_is_reachable(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.get("c", PreVote(1, 2, 9, 1))
@@ -114,7 +114,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         voter.get("c", PreVote(1, 2, 9, 1))
         assert voter.take(PreVoteReply)[0][1].granted
 
-    def test_a_broken_connection_to_the_leader_brings_the_election_near(self, tmp_path):
+    def test_losing_the_leader_connection_shortens_the_election_timeout(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.node.disconnected("b")
@@ -128,7 +128,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         voter.get("c", PreVote(1, 3, 9, 1), PreVote(2, 3, 4, 2), PreVote(3, 3, 5, 2))
         assert [m.granted for _, m in voter.take(PreVoteReply)] == [False, False, True]
 
-    def test_a_leader_that_a_quorum_answers_refuses(self, tmp_path):
+    def test_leader_with_a_quorum_refuses_pre_votes(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         voter.acknowledge("b", 2)
@@ -164,7 +164,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         voter.get("c", Vote(1))
         assert voter.node.status.role == "leader"
 
-    def test_a_single_voter_asks_nobody(self, tmp_path):
+    def test_single_voter_skips_the_pre_vote(self, tmp_path):
         voter = Guarded(tmp_path, voters=("a",))
         voter.wait(1.2)
         voter.turn()
@@ -201,7 +201,7 @@ class TestLeadershipIsHandedOver:
         voter.get("b", AppendEntries(term + 1, last, last, term, entries(last + 1, last + 1, term + 1)))
         assert outcomes == ["b"]
 
-    def test_a_leader_nobody_relieved_goes_on(self, tmp_path):
+    def test_leader_resumes_after_a_failed_transfer(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
         voter.acknowledge("b", 2)
@@ -214,7 +214,7 @@ class TestLeadershipIsHandedOver:
         assert outcomes == [None]
         assert isinstance(answers[0], Proposed)
 
-    def test_the_ordered_election_asks_nobody(self, tmp_path):
+    def test_leadership_transfer_skips_the_pre_vote(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.get("b", TimeoutNow(1), AppendEntries(1, 1, 2, 1, []))
@@ -222,13 +222,13 @@ class TestLeadershipIsHandedOver:
         assert voter.take(RequestVote)[0][1] == RequestVote(2, 2, 1)
         assert not voter.take(PreVote)
 
-    def test_an_order_of_someone_else_is_ignored(self, tmp_path):
+    def test_transfer_request_from_a_non_leader_is_ignored(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.get("c", TimeoutNow(1))
         assert voter.raft.term == 1
 
-    def test_one_that_cannot_win_lets_the_order_pass(self, tmp_path):
+    def test_voter_that_cannot_win_ignores_the_transfer_request(self, tmp_path):
         """This applies to a newly added voter that is connected only to the leader."""
         voter = Guarded(tmp_path, voters=("a", "b", "c", "d"))
         voter.follow(term=1, last=2)
@@ -244,9 +244,7 @@ class TestLeadershipIsHandedOver:
         assert {peer for peer, _ in voter.take(RequestVote)} >= {"b", "c"}
 
     @pytest.mark.parametrize(("target", "ordered"), [("b", ["b", "b", "b"]), (None, ["b", "c", "b"])])
-    def test_an_order_that_nobody_takes_is_repeated_and_goes_round_where_no_target_was_named(
-        self, tmp_path, target, ordered
-    ):
+    def test_ignored_transfer_is_retried_and_rotates_unless_targeted(self, tmp_path, target, ordered):
         voter = Guarded(tmp_path)
         voter.lead()
         leadership_transfer.start(voter.node, target, 3.0, lambda leader: None)
@@ -268,7 +266,7 @@ class TestLeadershipIsHandedOver:
 class TestAnOrderToTakeOverEndsWithItsTerm:
     """G16: the transfer request arrives together with the vote request of another candidate, which wins."""
 
-    def test_stock_goes_by_the_old_order_under_the_new_leader(self):
+    def test_stock_obeys_a_stale_transfer_request_under_the_new_leader(self):
         stock = Stock()
         stock.append(1, 1, 0, entries(2, 2, 1))
         stock.get("b", {"type": "timeout_now", "term": 1})

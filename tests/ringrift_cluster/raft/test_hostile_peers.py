@@ -34,7 +34,7 @@ from ringrift_cluster.raft.messages import (
     TimeoutNow,
     Vote,
     Welcome,
-    decode_greeting,
+    decode_handshake_message,
     encode,
 )
 from ringrift_cluster.raft.pysyncobj_guard import MAX_TERM_JUMP
@@ -75,12 +75,12 @@ class Knock:
         theirs = await frame(self.reader)
         self.text = len(mine).to_bytes(4, "big") + mine + theirs
         self.say(Proof(hmac.digest(self.secret, b"ringrift voter dial" + self.text, hashlib.sha256)))
-        assert isinstance(decode_greeting(await frame(self.reader)), Proof)
+        assert isinstance(decode_handshake_message(await frame(self.reader)), Proof)
 
     async def enter(self) -> FrameMac:
         """Connect as a voter and return the MAC for outgoing frames."""
         await self.prove()
-        assert decode_greeting(await frame(self.reader)) == Welcome("", "")
+        assert decode_handshake_message(await frame(self.reader)) == Welcome("", "")
         self.say(Welcome("", ""))
         return FrameMac(self.secret, b"dial", self.text)
 
@@ -141,8 +141,8 @@ class TestBeforeTheProof:
             await pair.up()
             await pair.transports[0].stop()
 
-    async def test_a_greeting_byte_by_byte_does_not_hold_a_place_for_longer(self, monkeypatch):
-        monkeypatch.setattr(transport, "HANDSHAKE_S", 0.3)
+    async def test_slow_handshake_does_not_extend_the_timeout(self, monkeypatch):
+        monkeypatch.setattr(transport, "HANDSHAKE_TIMEOUT_S", 0.3)
 
         async with one_side() as pair:
             knock = Knock(pair.port)
@@ -176,11 +176,11 @@ class TestBeforeTheProof:
             assert pair.counters[1].refusals["wrong_secret"] == 1
             assert pair.houses[1].seen == []
 
-    async def test_a_proof_cannot_be_sent_back(self):
+    async def test_proof_cannot_be_reflected(self):
         pair = Pair()
 
         async def mirror(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            theirs = decode_greeting(await frame(reader))
+            theirs = decode_handshake_message(await frame(reader))
             assert isinstance(theirs, Hello)
             writer.write(framed(encode(greeting("b", theirs.nonce))))
             with contextlib.suppress(asyncio.IncompleteReadError):
@@ -195,7 +195,7 @@ class TestBeforeTheProof:
         server.close()
         assert pair.houses[0].seen == []
 
-    async def test_nobody_gets_a_proof_to_guess_from_by_asking(self):
+    async def test_unauthenticated_peer_cannot_obtain_a_proof(self):
         async with one_side() as pair:
             knock = Knock(pair.port)
             await knock.open()
@@ -207,7 +207,7 @@ class TestBeforeTheProof:
 
 
 class TestWithTheSecret:
-    async def test_who_is_no_voter_stays_out_and_cannot_tell_a_voter_that_its_disk_is_lost(self, tmp_path):
+    async def test_non_voter_is_rejected_and_cannot_report_a_lost_disk(self, tmp_path):
         async with Loopback(tmp_path, "ab") as cluster:
             await cluster.start("b")
             port = int(cluster.voters["b"].rpartition(":")[2])
@@ -216,7 +216,7 @@ class TestWithTheSecret:
                 knock = Knock(port, SECRET, greeting(f"z{count}"))
                 await knock.open()
                 await knock.prove()
-                answer = decode_greeting(await frame(knock.reader))
+                answer = decode_handshake_message(await frame(knock.reader))
                 assert isinstance(answer, Welcome)
                 assert answer.reason == "not_a_voter"
                 knock.say(Welcome("other_log", "you are not who you were"))
@@ -243,7 +243,7 @@ class TestWithTheSecret:
         [DEEP, b"\xc1", b"\x92\xa6append\xff", msgspec.msgpack.encode(["append", "x"]), encode(greeting()), b""],
         ids=["deep", "no msgpack", "short", "wrong types", "a greeting again", "empty"],
     )
-    async def test_a_voter_that_talks_nonsense_loses_its_link(self, data):
+    async def test_voter_that_sends_invalid_messages_is_disconnected(self, data):
         async with one_side() as pair:
             knock = Knock(pair.port)
             await knock.open()
@@ -308,7 +308,7 @@ class Between:
 
 class TestOnTheLine:
     @pytest.mark.parametrize("deed", ["inject", "flip", "repeat", "drop"])
-    async def test_what_was_meddled_with_is_not_delivered(self, deed):
+    async def test_tampered_messages_are_not_delivered(self, deed):
         active: list[bool] = []
         intercepted = asyncio.Event()
         forged = encode(RequestVote(999, 1, 1))
@@ -356,7 +356,7 @@ class TestABadVoter:
         ],
         ids=lambda m: type(m).__name__,
     )
-    def test_a_term_out_of_reach_is_refused_so_that_the_numbers_last(self, tmp_path, message):
+    def test_implausibly_high_term_is_refused_to_prevent_overflow(self, tmp_path, message):
         voter = Guarded(tmp_path)
         term = voter.raft.term
         voter.get("b", message)
@@ -364,7 +364,7 @@ class TestABadVoter:
         assert voter.node.counters.refusals["term_too_far"] == 1
 
     @pytest.mark.parametrize("frames", [4_000, pytest.param(20_000, marks=pytest.mark.long("fuzz"))])
-    def test_one_that_talks_faster_than_it_is_listened_to_is_read_no_faster(self, tmp_path, frames):
+    def test_fast_sender_is_subject_to_backpressure(self, tmp_path, frames):
         """One thread reads the sockets between turns, so at most one read per socket is buffered."""
         payload = b"x" * 1000
 
@@ -439,7 +439,7 @@ class TestABadVoter:
 
     @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
     @given(sent=hs.lists(hs.tuples(hs.sampled_from(["b", "c"]), messages), max_size=6), leads=hs.booleans())
-    def test_whatever_a_voter_says_is_taken_refused_or_answered_with_a_sentence(self, tmp_path, sent, leads):
+    def test_arbitrary_voter_messages_raise_only_raft_errors(self, tmp_path, sent, leads):
         voter = Guarded(tmp_path)
         if leads:
             voter.lead()

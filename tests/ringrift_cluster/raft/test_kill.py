@@ -34,7 +34,7 @@ async def work(directory: Path, port: int, life: int) -> None:
     await asyncio.gather(*[client(i) for i in range(4)])
 
 
-def test_what_was_acknowledged_before_a_kill_is_there_after_it(tmp_path):
+def test_acknowledged_commands_survive_sigkill(tmp_path):
     port = free_ports(1)[0]
     acknowledged: set[str] = set()
     for life in range(3):

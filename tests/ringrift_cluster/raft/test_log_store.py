@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from executors.storage.disk_errors import trouble_behind
+from executors.storage.disk_errors import find_disk_cause
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import REPAIR, DataDirLocked, DiskFailed, JournalDamaged, JournalUnused
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DataDirLocked, DiskFailed, JournalDamaged, JournalUnused
 from ringrift_cluster.raft.log import Batch, Journal
-from ringrift_cluster.raft.log_store import LOG_BYTES, SqliteStore
+from ringrift_cluster.raft.log_store import WAL_BYTES, SqliteStore
 from ringrift_cluster.raft.recovery import read_offline
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.verify import verify
@@ -45,7 +45,7 @@ def indexes(path: Path) -> list[int]:
     return found
 
 
-def test_entries_and_facts_come_back(path):
+def test_entries_and_metadata_round_trip(path):
     write(path, Batch(entries=entries(1, 5, 2), facts={"term": "2", "vote": "a"}))
     store = SqliteStore(path)
     stored = store.load()
@@ -54,13 +54,13 @@ def test_entries_and_facts_come_back(path):
     assert (stored.facts["term"], stored.facts["vote"]) == ("2", "a")
 
 
-def test_the_write_ahead_log_has_its_length_before_it_is_used_and_keeps_it(path, tmp_path):
+def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
     store = SqliteStore(path)
     log = path.with_name(f"{path.name}-wal")
-    assert log.stat().st_size == LOG_BYTES
+    assert log.stat().st_size == WAL_BYTES
     for number in range(1, 50):
         store.write(Batch(entries=[(b"x" * 1000, number, 1)]))
-    assert log.stat().st_size == LOG_BYTES
+    assert log.stat().st_size == WAL_BYTES
     # Copy the files as kill -9 leaves them, including the bytes after the last frame.
     copies = DataDir(tmp_path / "copy")
     copies.create()
@@ -71,7 +71,7 @@ def test_the_write_ahead_log_has_its_length_before_it_is_used_and_keeps_it(path,
     assert indexes(copies.journal) == list(range(1, 50))
 
 
-def test_a_suffix_and_a_prefix_go(path):
+def test_suffix_and_prefix_can_be_truncated(path):
     write(path, Batch(entries=entries(1, 9, 1)), Batch(truncate_from=7, entries=entries(7, 7, 2)), Batch(drop_before=4))
     assert indexes(path) == [4, 5, 6, 7]
 
@@ -99,7 +99,7 @@ def test_a_journal_hands_out_each_change_once(path):
     assert indexes(path) == [3, 4, 5]
 
 
-def test_a_flipped_bit_is_named(path):
+def test_flipped_bit_is_reported(path):
     write(path, Batch(entries=entries(1, 5, 1)))
     with sqlite3.connect(path) as db:
         db.execute("UPDATE entries SET data = x'00ff' WHERE idx = 3")
@@ -109,7 +109,7 @@ def test_a_flipped_bit_is_named(path):
     assert any(mentions(d, path, 3) for d in verify(path.parent.parent).damages)
 
 
-def test_a_gap_is_named(path):
+def test_gap_is_reported(path):
     write(path, Batch(entries=entries(1, 5, 1)))
     with sqlite3.connect(path) as db:
         db.execute("DELETE FROM entries WHERE idx IN (3, 4)")
@@ -118,13 +118,13 @@ def test_a_gap_is_named(path):
         indexes(path)
 
 
-def test_a_file_that_is_no_journal_is_named(path):
+def test_non_journal_file_is_reported(path):
     path.write_bytes(b"not a database" * 100)
     with pytest.raises(JournalDamaged, match=naming(path)):
         SqliteStore(path)
 
 
-def test_another_schema_is_named(path):
+def test_unknown_schema_is_reported(path):
     write(path, Batch(facts={"schema": "99"}))
     with pytest.raises(JournalDamaged, match=naming(path, 99)):
         indexes(path)
@@ -137,15 +137,15 @@ def test_a_failed_write_is_final(path):
         store.write(Batch(entries=entries(1, 1, 1)))
 
 
-def test_a_full_disk_is_no_damage_and_what_was_written_before_it_stays(path):
+def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
     store = SqliteStore(path)
     store.write(Batch(entries=entries(1, 5, 1)))
     store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     with pytest.raises(DiskFailed, match=naming(path)) as caught:
         store.write(Batch(entries=[(bytes(100_000), 6, 1)]))
-    trouble = trouble_behind(caught.value, path)
+    trouble = find_disk_cause(caught.value, path)
     assert trouble.is_full
-    assert trouble.passes
+    assert trouble.is_transient
     store.close()
     assert indexes(path) == [1, 2, 3, 4, 5]
 
@@ -164,7 +164,7 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
         for check in (lambda: SqliteStore(path), lambda: verify(path.parent.parent)):
             with pytest.raises(DiskFailed) as caught:
                 check()
-            assert REPAIR not in str(caught.value)
+            assert REPAIR_INSTRUCTIONS not in str(caught.value)
     assert indexes(path) == [1, 2, 3, 4, 5]
 
 
@@ -209,7 +209,7 @@ class TestOffline:
         assert read_offline(data_dir, 5).index == 5
         assert list(read_offline(data_dir, 9).state.work) == [f"w{i}" for i in range(3, 10)]
 
-    def test_what_may_not_be_committed_is_not_shown(self, data_dir):
+    def test_possibly_uncommitted_entries_are_not_replayed(self, data_dir):
         with pytest.raises(LookupError, match=naming(11, 12)):
             read_offline(data_dir, 12)
 
@@ -220,15 +220,15 @@ class TestOffline:
         with pytest.raises(LookupError, match=naming(6, 8)):
             read_offline(data_dir, 6)
 
-    def test_a_sound_directory_has_no_damages(self, data_dir):
+    def test_valid_directory_reports_no_corruption(self, data_dir):
         report = verify(data_dir)
         assert not report.damages
         assert (report.entries, report.commit, report.snapshots) == (12, 11, ["8-1"])
 
-    def test_a_damaged_snapshot_is_named(self, data_dir):
+    def test_corrupt_snapshot_is_reported(self, data_dir):
         (DataDir(data_dir).snapshots / "8-1.snap").write_bytes(b"RRSNAP1\nxx")
         assert any("8-1.snap" in d for d in verify(data_dir).damages)
 
-    def test_a_directory_without_a_voter_is_named(self, tmp_path):
+    def test_directory_without_a_voter_is_reported(self, tmp_path):
         with pytest.raises(JournalDamaged, match=naming(tmp_path / "nothing")):
             read_offline(tmp_path / "nothing")

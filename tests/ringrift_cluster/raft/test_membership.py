@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.raft.errors import DiskLost, MembersContradict
+from ringrift_cluster.raft.errors import DiskLost, NodeIdMismatch
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, Hello, PreVote, RequestVote, Vote, Welcome
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
 from tests.simulation.disk import Disk
@@ -18,7 +18,7 @@ def hello(
 
 
 class TestAnEmptyLog:
-    def test_stock_votes_with_it(self):
+    def test_stock_votes_with_an_empty_log(self):
         stock = Stock()
         stock.get("b", {"type": "request_vote", "term": 9, "last_log_index": 1, "last_log_term": 0})
         assert stock.take("response_vote")
@@ -89,21 +89,21 @@ class TestALostDisk:
         assert "ringrift-node voters remove b" in answer.detail
         assert "ringrift-node voters add b" in answer.detail
 
-    def test_a_log_that_never_got_in_gives_way_to_the_one_that_did(self, tmp_path):
+    def test_log_that_was_never_admitted_is_replaced_by_the_admitted_log(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         assert not voter.node.membership.judge(hello("b", log="wiped", admitted=False)).reason
         assert voter.node.membership.judge(hello("b", log="wiped again", admitted=False)).reason == "other_log"
         assert not voter.node.membership.judge(hello("b", log="restored")).reason
         assert voter.node.membership.judge(hello("b", log="wiped", admitted=False)).reason == "other_log"
 
-    def test_the_voter_that_lost_it_stops_with_their_sentence(self, tmp_path):
+    def test_voter_that_lost_its_log_stops_with_the_peers_error(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         with pytest.raises(DiskLost, match="explanation-of-b"):
             voter.node.membership.answered(hello("b", cluster="x1"), Welcome("other_log", "explanation-of-b"))
 
 
 class TestGreetings:
-    def test_a_stranger_is_refused(self, tmp_path):
+    def test_unknown_peer_is_refused(self, tmp_path):
         voter = Guarded(tmp_path)
         assert voter.node.membership.judge(hello("z")).reason == "not_a_voter"
         assert voter.node.membership.judge(hello("a")).reason == "not_a_voter"
@@ -127,19 +127,19 @@ class TestGreetings:
 
 
 class TestTheMemberList:
-    def test_no_flag_changes_the_list_that_a_log_has_counted_by(self, tmp_path):
+    def test_flags_cannot_change_a_voter_list_that_is_in_use(self, tmp_path):
         voter = Guarded(tmp_path)
         again = Guarded(tmp_path, disk=voter.disk, voters=("a", "b", "d"))
         assert again.node.membership.voters == ("a", "b", "c")
 
-    def test_a_list_that_nobody_counted_by_yet_may_be_corrected(self, tmp_path):
+    def test_unused_voter_list_can_be_corrected(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         again = Guarded(tmp_path, disk=voter.disk, voters=("a", "b", "d"), join=False)
         assert again.node.membership.voters == ("a", "b", "d")
 
     def test_another_voters_directory_refuses_to_start(self, tmp_path):
         voter = Guarded(tmp_path, node_id="c")
-        with pytest.raises(MembersContradict, match=naming("b", "c")):
+        with pytest.raises(NodeIdMismatch, match=naming("b", "c")):
             Guarded(tmp_path, disk=voter.disk, node_id="b")
 
 

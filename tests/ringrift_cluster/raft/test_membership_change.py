@@ -78,7 +78,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         assert leader.status().voters == (last,)
 
 
-async def test_voters_that_moved_are_found_where_the_settings_say_and_the_log_learns_their_addresses(tmp_path: Path):
+async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_path: Path):
     async with Growing(tmp_path, "abc") as cluster:
         await cluster.start()
         await (await cluster.leader()).propose([add("before")])

@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.raft.messages import AppendEntries, Forwarded, ForwardProposals, ForwardResult
 from ringrift_cluster.raft.options import RaftLimits
-from ringrift_cluster.raft.status import aged
+from ringrift_cluster.raft.status import status_with_current_age
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Halt
 from statemachine.machine import HANDLERS, StateMachine
@@ -19,7 +19,7 @@ from tests.support.messages import naming
 class TestAnExceptionWhileApplying:
     """G12"""
 
-    def test_stock_stands_still_for_ever(self):
+    def test_stock_stalls_permanently(self):
         def raising(data: bytes, **keywords: bool) -> None:
             raise RuntimeError("no")
 
@@ -80,7 +80,7 @@ class TestOutcomes:
         assert stock.raft.role != 2
         assert not answers
 
-    def test_all_that_waits_in_one_turn_is_one_entry(self, tmp_path):
+    def test_proposals_of_one_turn_are_batched_into_one_entry(self, tmp_path):
         voter = Guarded(tmp_path, voters=("a",))
         voter.wait(1.2)
         answers = []
@@ -91,7 +91,7 @@ class TestOutcomes:
         assert [a.results[0].value["work"] for a in answers] == [f"w{i}" for i in range(50)]
         assert answers[7].results[1].value["work"] == "x7"
 
-    def test_without_an_answer_in_time_it_is_unknown(self, tmp_path):
+    def test_timed_out_proposal_has_an_unknown_outcome(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
         answers = []
@@ -107,7 +107,7 @@ class TestOutcomes:
         assert isinstance(answers[0], NoLeader)
         assert voter.node.journal.last_index == 1
 
-    def test_what_another_leader_replaced_is_proposed_again(self, tmp_path):
+    def test_proposal_overwritten_by_another_leader_is_retried(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         voter.acknowledge("b", 2)
@@ -121,7 +121,7 @@ class TestOutcomes:
         assert peer == "b"
         assert forward.items[0][1] == [add("w")]
 
-    def test_what_survived_a_change_of_leaders_is_answered(self, tmp_path):
+    def test_proposal_that_survives_a_failover_completes(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         voter.acknowledge("b", 2)
@@ -133,7 +133,7 @@ class TestOutcomes:
         assert isinstance(answers[0], Proposed)
         assert (answers[0].index, answers[0].term) == (at, term)
 
-    def test_what_a_leader_displaces_itself_when_it_leads_again_is_unknown_and_frees_its_room(self, tmp_path):
+    def test_proposal_overwritten_by_reelected_leader_is_unknown_and_freed(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         voter.acknowledge("b", 2)
@@ -159,7 +159,7 @@ class TestOutcomes:
         assert {name for name, a in answers.items() if isinstance(a, Proposed)} == {"first", "second", "new"}
         assert voter.node.proposals._in_flight_commands == 0
 
-    def test_a_full_queue_says_come_back(self, tmp_path):
+    def test_full_queue_asks_the_caller_to_retry(self, tmp_path):
         voter = Guarded(tmp_path, limits=RaftLimits(queue=3))
         answers = []
         for i in range(4):
@@ -174,7 +174,7 @@ class TestOutcomes:
             voter.turn()
         assert voter.node.journal.last_index == 2 + 5
 
-    def test_a_halt_answers_everyone(self, tmp_path):
+    def test_halt_completes_all_pending_proposals(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
         answers = []
@@ -209,7 +209,7 @@ class TestOutcomes:
         voter.node.refuse_commands(None)
         assert proposals.next_entry(1, now, 1, idle=True) is not None
 
-    def test_a_follower_with_a_full_disk_forwards_commands_such_as_the_heartbeat_that_tells_of_it(self, tmp_path):
+    def test_follower_with_a_full_disk_still_forwards_commands(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.node.refuse_commands("2 MiB free")
@@ -226,7 +226,7 @@ class TestForwarding:
         ((_, forward),) = voter.take(ForwardProposals)
         return int(forward.items[0][0])
 
-    def test_the_leaders_answer_ends_it(self, tmp_path):
+    def test_leader_response_completes_a_forwarded_proposal(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
         voter.get("b", Forwarded([ForwardResult(number, 7, 1, [Done("x")])]))
@@ -239,7 +239,7 @@ class TestForwarding:
         voter.turn()
         assert isinstance(answers[0], OutcomeUnknown)
 
-    def test_one_who_does_not_lead_any_more_sends_it_back(self, tmp_path):
+    def test_former_leader_returns_a_forwarded_proposal(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
         voter.get("b", Forwarded([ForwardResult(number, 0, 0, [], "not_leader")]))
@@ -330,12 +330,12 @@ class TestReads:
         assert isinstance(gone[0], Stale)
 
 
-def test_while_a_voters_turn_is_blocked_the_contact_with_its_leader_ages_for_whoever_asks(tmp_path):
+def test_leader_contact_age_grows_while_a_turn_is_blocked(tmp_path):
     voter = Guarded(tmp_path)
     voter.get("b", AppendEntries(1, 0, 0, 0, []))
     voter.turn()
-    fresh = aged(voter.node)
+    fresh = status_with_current_age(voter.node)
     assert fresh is voter.node.status
     voter.time.now += 60.0
     assert voter.node.status.contact_age_ms == fresh.contact_age_ms
-    assert aged(voter.node).contact_age_ms >= fresh.contact_age_ms + 60_000
+    assert status_with_current_age(voter.node).contact_age_ms >= fresh.contact_age_ms + 60_000

@@ -34,7 +34,7 @@ def test_the_setting_exists(name):
 
 
 @pytest.mark.parametrize("name", sorted(pysyncobj_adapter.REPLACED))
-def test_what_is_replaced_is_a_name_of_the_library_and_replaced_in_our_copy_alone(name):
+def test_patched_names_exist_and_are_patched_only_in_our_copy(name):
     assert getattr(private_syncobj, name) is pysyncobj_adapter.REPLACED[name]
     assert getattr(pysyncobj.syncobj, name) is not pysyncobj_adapter.REPLACED[name]
 

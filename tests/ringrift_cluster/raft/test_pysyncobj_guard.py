@@ -219,7 +219,7 @@ class TestEntriesTravelWhole:
         marks = [m["transmission"] for m in stock.take("append_entries") if "transmission" in m]
         assert marks[: len(marks) // 2].count("finish") > 1
 
-    def test_a_command_above_the_limit_is_refused_at_the_door(self, tmp_path):
+    def test_oversized_command_is_rejected_on_submission(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
         answers = []
@@ -257,7 +257,7 @@ class TestEntriesTravelWhole:
         ],
         ids=["gap before", "gap inside", "term of the future", "term goes back", "empty"],
     )
-    def test_entries_that_are_no_continuation_are_refused(self, tmp_path, wrong):
+    def test_non_contiguous_entries_are_refused(self, tmp_path, wrong):
         voter = Guarded(tmp_path)
         voter.get("b", AppendEntries(1, 1, 1, 0, wrong))
         assert voter.node.journal.last_index == 1

@@ -62,7 +62,7 @@ async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
 
 @pytest.mark.usefixtures("old_cluster")
 class TestRecover:
-    async def test_one_of_three_goes_on_with_everything_that_it_had(self, old_cluster, tmp_path):
+    async def test_one_of_three_voters_recovers_with_all_its_data(self, old_cluster, tmp_path):
         _, last = old_cluster
         found = survivor(tmp_path / "b", "b")
         assert not found.lost
@@ -109,7 +109,7 @@ class TestRecover:
             assert leader.status().cluster_id == begun.cluster_id
             assert leader.status().voters == ("b",)
 
-    async def test_a_journal_that_lost_its_end_is_used_only_when_that_is_accepted(self, tmp_path):
+    async def test_truncated_journal_is_used_only_if_data_loss_is_accepted(self, tmp_path):
         old = tmp_path / "b" / "raft" / "journal.db"
         data = old.read_bytes()
         at = data.rindex(b"w15")
@@ -182,7 +182,7 @@ async def test_a_recovery_that_is_killed_between_its_steps_leaves_a_whole_log(
     assert survivor(data, "b").machine.index >= last
 
 
-async def test_a_snapshot_of_now_is_not_one_that_was_begun_before(tmp_path):
+async def test_requested_snapshot_does_not_reuse_one_already_in_progress(tmp_path):
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()
         leader = await cluster.leader()

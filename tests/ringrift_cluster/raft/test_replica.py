@@ -11,7 +11,7 @@ import threading
 import pytest
 
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.raft.errors import DataDirLocked, DiskFailed, MembersContradict, PortTaken
+from ringrift_cluster.raft.errors import DataDirLocked, DiskFailed, NodeIdMismatch, PortTaken
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.recovery import read_offline
 from ringrift_cluster.raft.snapshots import load
@@ -99,7 +99,7 @@ async def test_everything_acknowledged_survives_a_restart_of_all(tmp_path):
         assert after.value == before.value
 
 
-async def test_a_leader_that_goes_is_replaced_and_returns(tmp_path):
+async def test_stopped_leader_is_replaced_and_rejoins(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -173,7 +173,7 @@ async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(t
         assert leader.feed_since(10**9) == []
 
 
-async def test_a_voter_that_was_away_longer_than_the_tail_gets_a_snapshot(tmp_path):
+async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
     limits = RaftLimits(snapshot_entries=20, tail_entries=5, part_bytes=1000)
     async with Loopback(tmp_path, limits=limits) as cluster:
         await cluster.start()
@@ -201,7 +201,7 @@ async def test_offline_the_same_state_is_read(tmp_path):
         assert len(read_offline(tmp_path / "a", placed[2].index).state.work) == 3
 
 
-async def test_a_minority_says_what_it_cannot_do(tmp_path):
+async def test_minority_reports_unavailable_operations(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
         await cluster.others()
@@ -240,7 +240,7 @@ async def test_a_wait_ends_with_its_entry_or_with_the_voter(tmp_path):
             await leader.wait_for(10**6, 30)
 
 
-async def test_a_change_that_was_dropped_because_of_a_bug_is_said_in_the_status(tmp_path, monkeypatch):
+async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, monkeypatch):
     def fail(txn, cmd):
         return {}["no such key"]
 
@@ -284,7 +284,7 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
 
 
 @pytest.mark.parametrize("orderly", [False, True], ids=["halts", "stops"])
-async def test_a_disk_that_fails_while_a_voter_closes_keeps_nobody_waiting_for_its_end(tmp_path, orderly):
+async def test_disk_failure_during_shutdown_does_not_block_waiters(tmp_path, orderly):
     """This happens when a snapshot finishes just as a journal write fails."""
 
     def fail(*_):
@@ -345,24 +345,24 @@ class TestStarting:
     def config(self, tmp_path, port: int, **changes) -> VoterConfig:
         return VoterConfig(**{"node_id": "a", "voters": {"a": f"127.0.0.1:{port}"}, "data_dir": tmp_path, **changes})
 
-    def test_a_taken_port_is_one_sentence(self, tmp_path):
+    def test_port_in_use_gives_a_clear_error(self, tmp_path):
         first = RaftReplica.start(self.config(tmp_path / "1", (port := free_ports(1)[0])))
         with pytest.raises(PortTaken, match=naming(f"127.0.0.1:{port}")):
             RaftReplica.start(self.config(tmp_path / "2", port))
         asyncio.run(first.stop())
         asyncio.run(RaftReplica.start(self.config(tmp_path / "2", port)).stop())
 
-    def test_a_directory_in_use_is_one_sentence(self, tmp_path):
+    def test_directory_in_use_gives_a_clear_error(self, tmp_path):
         one, two = free_ports(2)
         first = RaftReplica.start(self.config(tmp_path, one))
         with pytest.raises(DataDirLocked, match=naming(tmp_path, os.getpid())):
             RaftReplica.start(self.config(tmp_path, two))
         asyncio.run(first.stop())
 
-    def test_another_voters_directory_is_one_sentence(self, tmp_path):
+    def test_another_voters_directory_gives_a_clear_error(self, tmp_path):
         port = free_ports(1)[0]
         asyncio.run(RaftReplica.start(self.config(tmp_path, port)).stop())
-        with pytest.raises(MembersContradict, match=naming("a", "b")):
+        with pytest.raises(NodeIdMismatch, match=naming("a", "b")):
             RaftReplica.start(self.config(tmp_path, port, node_id="b", voters={"b": f"127.0.0.1:{port}"}))
 
     def test_the_node_must_be_a_voter(self, tmp_path):

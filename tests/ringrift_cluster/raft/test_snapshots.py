@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from executors.storage.disk_errors import DiskTrouble
+from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import snapshot_store, snapshots
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchPart, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.options import RaftLimits
-from ringrift_cluster.raft.snapshots import FETCH_GRACE_S, PRUNE_S, SnapshotFile
+from ringrift_cluster.raft.snapshots import FETCH_GRACE_S, PRUNE_INTERVAL_S, SnapshotFile
 from statemachine import state as state_module
 from statemachine.entries import encode_entry
 from statemachine.replica import Stale
@@ -38,7 +38,7 @@ def source(directory: Path) -> tuple[Guarded, SnapshotFile]:
     voter = Guarded(directory, limits=SMALL)
     voter.follow(term=1, last=20, commit=20)
     files: list[SnapshotFile] = []
-    snapshots.want(voter.node, 0, files.append)
+    snapshots.request_snapshot(voter.node, 0, files.append)
     voter.turn()
     run_jobs(voter)
     return voter, files[0]
@@ -160,7 +160,7 @@ class TestAnOfferedSnapshot:
         run_jobs(voter)
         assert voter.raft.applied == 20
 
-    def test_a_file_that_rotted_at_its_source_is_found_out_and_written_anew(self, tmp_path):
+    def test_snapshot_corrupted_at_its_source_is_detected_and_rewritten(self, tmp_path):
         other, file = source(tmp_path / "a")
         data = file.path.read_bytes()
         file.path.write_bytes(data[:-1] + bytes((data[-1] ^ 1,)))
@@ -181,7 +181,7 @@ class TestAnOfferedSnapshot:
         run_jobs(voter)
         assert voter.node.machine.chain == other.node.machine.chain
 
-    def test_one_at_or_below_the_commit_index_is_answered_and_not_fetched(self, tmp_path):
+    def test_snapshot_at_or_below_the_commit_index_is_not_fetched(self, tmp_path):
         _, file = source(tmp_path / "a")
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", AppendEntries(1, 25, 1, 0, entries(2, 25, 1)))
@@ -191,7 +191,7 @@ class TestAnOfferedSnapshot:
         assert voter.take(AppendReply) == [("b", AppendReply(1, 21, True, 25))]
         assert voter.node.journal.last_index == 25
 
-    def test_one_whose_entry_the_journal_holds_keeps_the_suffix(self, tmp_path):
+    def test_snapshot_that_matches_the_journal_keeps_the_suffix(self, tmp_path):
         _, file = source(tmp_path / "a")
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", AppendEntries(1, 3, 1, 0, entries(2, 25, 1)))
@@ -200,7 +200,7 @@ class TestAnOfferedSnapshot:
         assert not voter.take(FetchPart)
         assert voter.node.journal.last_index == 25
 
-    def test_one_that_was_overtaken_while_it_was_fetched_is_dropped(self, tmp_path):
+    def test_snapshot_that_became_obsolete_during_transfer_is_dropped(self, tmp_path):
         other, file = source(tmp_path / "a")
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", offer(file))
@@ -212,10 +212,10 @@ class TestAnOfferedSnapshot:
 
 
 class TestAnEmptyMachine:
-    def test_whoever_asks_for_its_snapshot_waits_for_the_first_entry(self, tmp_path):
+    def test_snapshot_request_waits_for_the_first_entry(self, tmp_path):
         voter = Guarded(tmp_path)
         files: list[SnapshotFile] = []
-        snapshots.want(voter.node, 0, files.append)
+        snapshots.request_snapshot(voter.node, 0, files.append)
         voter.turn()
         assert voter.node.take_task() is None
         voter.follow(term=1, last=3, commit=3)
@@ -295,24 +295,24 @@ class TestALeaderWithACompactedLog:
         assert not voter.take(OfferSnapshot)
         assert next(m.prev_index for p, m in voter.take(AppendEntries) if p == "c" and m.entries) == fetched
 
-    def test_what_is_kept_for_a_transfer_is_bounded(self, tmp_path):
+    def test_log_retained_for_a_transfer_is_bounded(self, tmp_path):
         voter = self._leader(tmp_path, part_bytes=100, fetched_tail_bytes=100)
         fetched = self._compacts_while_c_fetches(voter)
         assert voter.node.journal.first_index > fetched
 
 
 class TestASnapshotForFollowers:
-    def test_one_that_the_window_does_not_follow_on_is_written_anew(self, tmp_path):
+    def test_snapshot_older_than_the_feed_window_is_rewritten(self, tmp_path):
         # Large entries reach the window's byte limit long before the entry count makes a snapshot outdated.
         voter = Guarded(tmp_path / "a", limits=RaftLimits(window_entries=10))
         voter.follow(term=1, last=20, commit=20)
         files: list[SnapshotFile] = []
-        snapshots.want(voter.node, 0, files.append)
+        snapshots.request_snapshot(voter.node, 0, files.append)
         voter.turn()
         run_jobs(voter)
         voter.get("b", AppendEntries(1, 60, 20, 1, entries(21, 60, 1)))
         assert voter.node.buffer.since(20, 1) is None
-        snapshots.want(voter.node, 5_000, files.append)
+        snapshots.request_snapshot(voter.node, 5_000, files.append)
         voter.turn()
         run_jobs(voter)
         assert [file.index for file in files] == [20, 60]
@@ -323,7 +323,7 @@ class TestWhatATurnDoesNotWaitFor:
     """A snapshot can be hundreds of megabytes, and the consensus thread must keep sending heartbeats."""
 
     def _written(self, voter: Guarded) -> None:
-        snapshots.want(voter.node, 0, lambda file: None)
+        snapshots.request_snapshot(voter.node, 0, lambda file: None)
         voter.turn()
 
     def test_old_files_are_removed_by_another_thread(self, tmp_path):
@@ -336,14 +336,14 @@ class TestWhatATurnDoesNotWaitFor:
             job.run()
             job.finish()
             voter.turn()
-        voter.time.now += FETCH_GRACE_S + PRUNE_S
+        voter.time.now += FETCH_GRACE_S + PRUNE_INTERVAL_S
         voter.turn()
         assert [index for index, _ in voter.node.snapshots.positions()] == [20, 40, 60]
         run_jobs(voter)
         assert [index for index, _ in voter.node.snapshots.positions()] == [40, 60]
 
-    def test_long_tables_go_on_while_they_are_written(self, tmp_path, monkeypatch):
-        monkeypatch.setattr(state_module, "LONG_TABLE", 1)
+    def test_large_tables_can_change_while_the_snapshot_is_written(self, tmp_path, monkeypatch):
+        monkeypatch.setattr(state_module, "LARGE_TABLE_ROWS", 1)
         voter = Guarded(tmp_path)
 
         def follow(last: int) -> None:
@@ -367,7 +367,7 @@ class TestWhatATurnDoesNotWaitFor:
         synced: list[int] = []
         sync = os.fsync
         monkeypatch.setattr(os, "fsync", lambda fd: (synced.append(os.fstat(fd).st_size), sync(fd))[1])
-        monkeypatch.setattr(snapshot_store, "PORTION_BYTES", 100)
+        monkeypatch.setattr(snapshot_store, "SYNC_INTERVAL_BYTES", 100)
         _, file = source(tmp_path)
         portions = [size for size in synced if size <= file.size_bytes]
         assert len(portions) == 3
@@ -391,7 +391,7 @@ class TestWhatATurnDoesNotWaitFor:
 
 
 class TestDisksWithoutRoom:
-    def test_a_snapshot_that_has_no_room_is_put_off_and_the_voter_goes_on(self, tmp_path, monkeypatch):
+    def test_snapshot_is_deferred_when_the_disk_is_full(self, tmp_path, monkeypatch):
         voter = Guarded(tmp_path, limits=SMALL)
         voter.follow(term=1, last=20, commit=20)
         answers: list[Any] = []
@@ -402,19 +402,19 @@ class TestDisksWithoutRoom:
 
         with monkeypatch.context() as patch:
             patch.setattr(snapshots, "write_snapshot", full)
-            snapshots.want(voter.node, 0, answers.append)
+            snapshots.request_snapshot(voter.node, 0, answers.append)
             voter.turn()
             run_jobs(voter)
             refusal = answers.pop()
             assert isinstance(refusal, Stale)
-            assert str(DiskTrouble(errno.ENOSPC, tmp_path, "")) in str(refusal)
+            assert str(DiskError(errno.ENOSPC, tmp_path, "")) in str(refusal)
             assert list(tmp_path.iterdir()) == [], "half a file takes room"
             # The snapshot is not retried in every turn.
-            snapshots.want(voter.node, 0, answers.append)
+            snapshots.request_snapshot(voter.node, 0, answers.append)
             assert isinstance(answers.pop(), Stale)
             assert voter.node.take_task() is None
-        voter.time.now += snapshots.PUT_OFF_S
-        snapshots.want(voter.node, 0, answers.append)
+        voter.time.now += snapshots.DISK_FULL_RETRY_S
+        snapshots.request_snapshot(voter.node, 0, answers.append)
         voter.turn()
         run_jobs(voter)
         assert answers.pop().index == 20
@@ -428,7 +428,7 @@ class TestDisksWithoutRoom:
             raise OSError(errno.EIO, "Input/output error")
 
         monkeypatch.setattr(snapshots, "write_snapshot", fails)
-        snapshots.want(voter.node, 0, lambda file: None)
+        snapshots.request_snapshot(voter.node, 0, lambda file: None)
         voter.turn()
         with pytest.raises(DiskFailed, match="dmesg"):
             run_jobs(voter)

@@ -6,11 +6,11 @@ import logging
 
 import pytest
 
-from ringrift_cluster.raft.status import PATIENCE_S, QuorumLog
+from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumLog
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions
 
-LATE_S = PATIENCE_S + 1
+LATE_S = OUTAGE_LOG_DELAY_S + 1
 
 
 def said(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
@@ -19,7 +19,7 @@ def said(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
     return found
 
 
-def test_the_survivor_of_a_quorum_loss_says_it_once_and_its_end(caplog: pytest.LogCaptureFixture) -> None:
+def test_quorum_loss_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     replica, log = MemoryReplica("c"), QuorumLog(0.0)
     replica.pretend(role="voter", leader_id=None, voters_heard=("c",))
@@ -35,7 +35,7 @@ def test_the_survivor_of_a_quorum_loss_says_it_once_and_its_end(caplog: pytest.L
     assert said(caplog) == [("WARNING", "event=leader_found voter=c leader=a term=2 after_s=60.0")]
 
 
-def test_a_majority_that_elects_nobody_is_told_apart(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_election_is_distinguished_from_quorum_loss(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("c"), QuorumLog(0.0)
     replica.pretend(role="candidate", leader_id=None, voters_heard=("b", "c"))
     log.poll(replica.status(), LATE_S)
@@ -44,7 +44,7 @@ def test_a_majority_that_elects_nobody_is_told_apart(caplog: pytest.LogCaptureFi
     assert mentions(message, "b, c")
 
 
-def test_a_failover_of_seconds_is_no_trouble(caplog: pytest.LogCaptureFixture) -> None:
+def test_brief_failover_is_not_reported_as_a_problem(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("c"), QuorumLog(0.0)
     for second in range(40):
         replica.pretend(role="voter", leader_id=None if second % 4 else "a", voters_heard=("a", "c"))
@@ -52,7 +52,7 @@ def test_a_failover_of_seconds_is_no_trouble(caplog: pytest.LogCaptureFixture) -
     assert said(caplog) == []
 
 
-def test_the_leader_says_which_voter_is_silent(caplog: pytest.LogCaptureFixture) -> None:
+def test_leader_logs_an_unreachable_voter(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("a"), QuorumLog(0.0)
     for second in range(20):
         replica.pretend(voters_heard=("a", "b"))
@@ -63,7 +63,7 @@ def test_the_leader_says_which_voter_is_silent(caplog: pytest.LogCaptureFixture)
     assert said(caplog) == [("WARNING", "event=voter_heard voter=c after_s=20.0")]
 
 
-def test_a_node_that_does_not_vote_yet_misses_no_leader(caplog: pytest.LogCaptureFixture) -> None:
+def test_joining_node_does_not_report_a_missing_leader(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("d"), QuorumLog(0.0)
     replica.pretend(role="learner", leader_id=None)
     log.poll(replica.status(), LATE_S)

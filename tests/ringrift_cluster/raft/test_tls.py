@@ -55,7 +55,7 @@ def stranger(kind: str, cluster: Certified, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["none at all", "a node's", "another voter's", "another authority's"])
-async def test_whoever_shows_another_certificate_than_its_own_as_a_voter_stays_out(kind: str, tmp_path: Path) -> None:
+async def test_voter_with_the_wrong_certificate_is_rejected(kind: str, tmp_path: Path) -> None:
     async with Certified(tmp_path) as cluster:
         stranger(kind, cluster, tmp_path)
         await cluster.start()

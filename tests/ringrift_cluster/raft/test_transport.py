@@ -129,7 +129,7 @@ async def test_a_refused_voter_learns_why_and_is_not_connected():
     [b"GET / HTTP/1.1\r\n\r\n", (2**31).to_bytes(4, "big"), framed(b"\xc1"), framed(encode(RequestVote(1, 1, 1)))],
     ids=["http", "two gibibytes", "no msgpack", "a message before the greeting"],
 )
-async def test_a_stranger_is_cut_off_before_anything_large_is_read(bytes_in):
+async def test_unknown_peer_is_disconnected_before_a_large_read(bytes_in):
     async with Pair() as pair:
         reader, writer = await asyncio.open_connection("127.0.0.1", pair.port)
         writer.write(bytes_in)
@@ -160,7 +160,7 @@ async def test_a_peer_that_reads_nothing_is_dropped_at_the_cap():
         assert ("b", "down") in pair.houses[0].seen
 
 
-async def test_a_lost_connection_comes_back():
+async def test_lost_connection_is_reestablished():
     async with Pair() as pair:
         await pair.up()
         pair.transports[1]._links["a"].writer.transport.abort()
@@ -190,7 +190,7 @@ def test_a_bracketed_address_is_ipv6():
         7,
     ],
 )
-def test_what_is_no_message_does_not_decode(wrong):
+def test_invalid_messages_do_not_decode(wrong):
 
     with pytest.raises(msgspec.MsgspecError):
         decode(msgspec.msgpack.encode(wrong))

@@ -12,7 +12,7 @@ ENDPOINTS = {(e.method, e.template): e for e in endpoints.ENDPOINTS}
 
 
 @pytest.mark.parametrize("one", ALLOWED_REQUESTS, ids=lambda p: f"{p.method} {p.template}")
-def test_a_passage_asks_for_what_its_endpoint_asks_for(one: object) -> None:
+def test_relayed_route_requires_the_same_scope_as_its_endpoint(one: object) -> None:
     endpoint = ENDPOINTS[one.method, one.template]  # type: ignore[attr-defined]
     assert one.scope == (endpoint.scope or Scope.READ)  # type: ignore[attr-defined]
 
@@ -44,5 +44,5 @@ def test_no_other_endpoint_can_be_asked_through_a_channel() -> None:
         ("POST", "/admin/shutdown/../election/start"),
     ],
 )
-def test_a_request_that_only_looks_like_one_does_not_pass(method: str, path: str) -> None:
+def test_request_that_only_resembles_an_allowed_route_is_rejected(method: str, path: str) -> None:
     assert allowed_request(method, path) is None

@@ -12,7 +12,7 @@ from executors.backoff import Backoff
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.relay import client
 from ringrift_cluster.relay.client import TunnelClient
-from ringrift_cluster.relay.protocol import BEAT
+from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME
 
 URLS = {"a": "http://a", "b": "http://b"}
 
@@ -21,7 +21,7 @@ class Held(httpx.AsyncByteStream):
     """A relay channel that sends one heartbeat and then stays idle until it is closed."""
 
     async def __aiter__(self) -> Any:
-        yield BEAT
+        yield KEEPALIVE_FRAME
         await asyncio.Event().wait()
 
 
@@ -30,7 +30,7 @@ async def nobody(scope: Any, receive: Any, send: Any) -> None:
 
 
 @pytest.mark.parametrize("source", ["gone", "10.0.0.1:8770"])
-async def test_a_channel_is_to_a_voter_whatever_else_the_log_comes_from(source: str) -> None:
+async def test_channel_targets_a_voter_regardless_of_the_feed_source(source: str) -> None:
     async with httpx.AsyncClient() as http:
         voters = VoterConnection({**URLS, "10.0.0.1:8770": "http://a"}, http)
         voters.update_addresses(URLS)
@@ -41,7 +41,7 @@ async def test_a_channel_is_to_a_voter_whatever_else_the_log_comes_from(source: 
             assert channel._choose() == voters.source
 
 
-async def test_a_voter_that_lost_the_channel_is_asked_again_when_the_others_did_or_after_a_while() -> None:
+async def test_failed_voter_is_retried_after_all_others_or_after_a_delay() -> None:
     now = 100.0
     async with httpx.AsyncClient() as http:
         voters = VoterConnection(URLS, http)
@@ -52,11 +52,11 @@ async def test_a_voter_that_lost_the_channel_is_asked_again_when_the_others_did_
         now += 1.0
         channel._failed_at["b"] = now
         assert channel._choose() == "a"
-        now += client.AVOID_S
+        now += client.FAILED_VOTER_COOLDOWN_S
         assert channel._choose() == "a"
 
 
-async def test_a_channel_that_moves_makes_a_pause_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_pauses_each_time_it_switches_voters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "BACKOFF", Backoff(30.0, 30.0))
     asked: list[str] = []
 
@@ -82,7 +82,7 @@ async def test_a_channel_that_moves_makes_a_pause_each_time(monkeypatch: pytest.
     assert asked == ["a"]
 
 
-async def test_a_reason_that_every_voter_gives_again_and_again_is_logged_once(
+async def test_repeated_failure_reason_is_logged_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(client, "BACKOFF", Backoff(0.0, 0.0))

@@ -11,7 +11,7 @@ from hypothesis import strategies as some
 
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.relay.protocol import (
-    BEAT,
+    KEEPALIVE_FRAME,
     MAX_BODY_BYTES,
     MAX_FRAME_BYTES,
     AnswerHead,
@@ -29,7 +29,7 @@ ASK = TunnelRequest("ab12", "GET", "/jobs/one.1/log", "follow=true", b"", Relaye
 
 
 @given(some.lists(some.binary(max_size=40), max_size=8), some.lists(some.integers(0, 400), max_size=6))
-def test_frames_come_out_as_they_went_in_however_the_network_cuts_them(payloads: list[bytes], cuts: list[int]) -> None:
+def test_frames_round_trip_regardless_of_chunking(payloads: list[bytes], cuts: list[int]) -> None:
     stream = b"".join(encode_frame(payload) for payload in payloads)
     frames, found, at = ChannelDecoder(), [], 0
     for cut in [*sorted(min(cut, len(stream)) for cut in cuts), len(stream)]:
@@ -40,7 +40,7 @@ def test_frames_come_out_as_they_went_in_however_the_network_cuts_them(payloads:
 
 
 @given(some.binary(max_size=300))
-def test_garbage_is_refused_or_waits_for_more_and_is_never_kept_beyond_a_frame(garbage: bytes) -> None:
+def test_garbage_input_never_buffers_more_than_one_frame(garbage: bytes) -> None:
     frames = ChannelDecoder()
     try:
         for payload in frames.feed(garbage):
@@ -57,9 +57,9 @@ def test_a_frame_that_says_it_is_too_long_is_refused_before_its_bytes_come() -> 
         encode_frame(bytes(MAX_FRAME_BYTES + 1))
 
 
-def test_a_request_and_the_head_of_an_answer_are_read_back() -> None:
+def test_request_and_response_head_round_trip() -> None:
     (ask, head, beat) = ChannelDecoder().feed(
-        encode_message(ASK) + encode_message(AnswerHead(404, "application/problem+json")) + BEAT
+        encode_message(ASK) + encode_message(AnswerHead(404, "application/problem+json")) + KEEPALIVE_FRAME
     )
     assert decode_request(ask) == ASK
     assert decode_head(head) == AnswerHead(404, "application/problem+json")
@@ -80,7 +80,7 @@ def test_a_request_and_the_head_of_an_answer_are_read_back() -> None:
         b"\x91" * 3000,
     ],
 )
-def test_a_request_that_is_none_is_refused(hostile: bytes) -> None:
+def test_malformed_request_is_refused(hostile: bytes) -> None:
     with pytest.raises(BrokenFrame):
         decode_request(hostile)
 

@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.relay import server
 from ringrift_cluster.relay.protocol import (
-    BEAT,
+    KEEPALIVE_FRAME,
     AnswerHead,
     ChannelDecoder,
     RelayedCaller,
@@ -21,7 +21,7 @@ from ringrift_cluster.relay.protocol import (
     encode_frame,
     encode_message,
 )
-from ringrift_cluster.relay.server import NoAnswer, NoChannel, TunnelBusy, TunnelServer
+from ringrift_cluster.relay.server import NoChannel, NoResponse, TunnelBusy, TunnelServer
 from statemachine.types import Scope
 
 ASK = TunnelRequest("0", "GET", "/health", "", b"", RelayedCaller("me", Scope.READ))
@@ -56,19 +56,19 @@ class Node:
         self.body.put_nowait({"type": "http.disconnect"})
 
     async def take(self, id: str, peer: str = "n1", good: bool = True) -> bool:
-        return await self.tunnel.receive_answer(id, peer, self.body.get, lambda: good)
+        return await self.tunnel.receive_response(id, peer, self.body.get, lambda: good)
 
 
 async def collected(pieces: AsyncIterator[bytes]) -> bytes:
     return b"".join([piece async for piece in pieces])
 
 
-async def test_an_answer_comes_back_to_whoever_asked(tunnel: TunnelServer) -> None:
+async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"he") + BEAT)
+    node.says(encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"he") + KEEPALIVE_FRAME)
     answer = await asking
     assert answer.head == AnswerHead(200, "text/plain")
     assert tunnel.metrics() == {"relay_channels": 1, "relay_requests_open": 1, "relay_requests_total": 1}
@@ -80,7 +80,7 @@ async def test_an_answer_comes_back_to_whoever_asked(tunnel: TunnelServer) -> No
     assert tunnel.metrics()["relay_requests_open"] == 0
 
 
-async def test_a_caller_that_leaves_ends_the_answer_of_the_node(tunnel: TunnelServer) -> None:
+async def test_caller_disconnect_cancels_the_nodes_response(tunnel: TunnelServer) -> None:
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
@@ -114,12 +114,12 @@ async def test_without_a_channel_nothing_is_sent(tunnel: TunnelServer) -> None:
 async def test_a_second_channel_of_a_node_takes_the_place_of_the_first(tunnel: TunnelServer) -> None:
     first = Node(tunnel)
     second = Node(tunnel)
-    assert [frame async for frame in first._frames] == [BEAT], "the first one ends"
+    assert [frame async for frame in first._frames] == [KEEPALIVE_FRAME], "the first one ends"
     tunnel.close_channel(first.channel)
     assert tunnel.channels == {"n1": second.channel}
 
 
-async def test_a_node_is_asked_for_so_many_answers_at_a_time_and_no_more(tunnel: TunnelServer) -> None:
+async def test_concurrent_requests_per_node_are_limited(tunnel: TunnelServer) -> None:
     Node(tunnel)
     asking = [asyncio.create_task(tunnel.ask("n1", ASK)) for _ in range(server.MAX_OPEN_REQUESTS)]
     await asyncio.sleep(0)
@@ -133,9 +133,7 @@ async def test_a_node_is_asked_for_so_many_answers_at_a_time_and_no_more(tunnel:
     assert not tunnel.open_requests
 
 
-async def test_a_voter_holds_so_many_channels_and_no_more(
-    tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_channels_per_voter_are_limited(tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "MAX_CHANNELS", 1)
     Node(tunnel)
     with pytest.raises(TunnelBusy):
@@ -146,9 +144,9 @@ async def test_a_voter_holds_so_many_channels_and_no_more(
 async def test_a_node_that_does_not_answer_loses_its_channel(
     tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "HEAD_S", 0.01)
+    monkeypatch.setattr(server, "RESPONSE_HEADER_TIMEOUT_S", 0.01)
     node = Node(tunnel)
-    with pytest.raises(NoAnswer, match="n1"):
+    with pytest.raises(NoResponse, match="n1"):
         await tunnel.ask("n1", ASK)
     assert node.channel.closed
     assert not tunnel.open_requests
@@ -164,29 +162,29 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(BEAT)
+    node.says(KEEPALIVE_FRAME)
     while not node.body.empty():
         await asyncio.sleep(0)
-    now += server.HEAD_S / 2
-    node.says(BEAT)
+    now += server.RESPONSE_HEADER_TIMEOUT_S / 2
+    node.says(KEEPALIVE_FRAME)
     while not node.body.empty():
         await asyncio.sleep(0)
-    now += server.HEAD_S / 2 + 0.1
-    with pytest.raises(NoAnswer, match="n1"):
+    now += server.RESPONSE_HEADER_TIMEOUT_S / 2 + 0.1
+    with pytest.raises(NoResponse, match="n1"):
         await asking
     assert not node.channel.closed
     assert not tunnel.open_requests
-    node.says(BEAT)
+    node.says(KEEPALIVE_FRAME)
     assert await taking is False, "it need not work on: nobody waits"
 
 
-async def test_a_head_may_come_after_beats(tunnel: TunnelServer) -> None:
+async def test_response_head_may_follow_heartbeats(tunnel: TunnelServer) -> None:
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(BEAT + BEAT)
-    node.says(BEAT + encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"late"), more=False)
+    node.says(KEEPALIVE_FRAME + KEEPALIVE_FRAME)
+    node.says(KEEPALIVE_FRAME + encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"late"), more=False)
     answer = await asking
     assert await collected(answer.pieces) == b"late"
     answer.leave()
@@ -210,30 +208,30 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
 @pytest.mark.parametrize(
     "hostile", [b"\xff" * 8, encode_frame(b"garbage"), encode_message(AnswerHead(200, "text/plain"))[:-1]]
 )
-async def test_a_head_that_cannot_be_read_is_no_answer(tunnel: TunnelServer, hostile: bytes) -> None:
+async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostile: bytes) -> None:
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     node.says(hostile, more=False)
     with pytest.raises(BrokenFrame):
         await node.take(ask.id)
-    with pytest.raises(NoAnswer):
+    with pytest.raises(NoResponse):
         await asking
     assert not tunnel.open_requests
 
 
 @pytest.mark.parametrize("end", ["vanishes", "falls silent", "is revoked", "ends within a frame", "sends no frame"])
-async def test_an_answer_that_breaks_off_does_not_look_whole(
+async def test_truncated_response_does_not_appear_complete(
     tunnel: TunnelServer, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     good = True
-    taking = asyncio.create_task(tunnel.receive_answer(ask.id, "n1", node.body.get, lambda: good))
+    taking = asyncio.create_task(tunnel.receive_response(ask.id, "n1", node.body.get, lambda: good))
     node.says(encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"half"))
     answer = await asking
-    monkeypatch.setattr(server, "SILENCE_S", 0.01)
+    monkeypatch.setattr(server, "IDLE_TIMEOUT_S", 0.01)
     match end:
         case "vanishes":
             node.vanishes()
@@ -245,7 +243,7 @@ async def test_an_answer_that_breaks_off_does_not_look_whole(
         case "sends no frame":
             node.says(b"\xff\xff\xff\xff")
     assert await anext(answer.pieces) == b"half"
-    with pytest.raises((NoAnswer, BrokenFrame)):
+    with pytest.raises((NoResponse, BrokenFrame)):
         await collected(answer.pieces)
     answer.leave()
     await taking
@@ -255,6 +253,6 @@ async def test_an_answer_that_breaks_off_does_not_look_whole(
 async def test_a_voter_that_leaves_ends_its_channels(tunnel: TunnelServer) -> None:
     node = Node(tunnel)
     tunnel.close()
-    assert [frame async for frame in node._frames] == [BEAT]
+    assert [frame async for frame in node._frames] == [KEEPALIVE_FRAME]
     late = Node(tunnel, "n2")
-    assert [frame async for frame in late._frames] == [BEAT]
+    assert [frame async for frame in late._frames] == [KEEPALIVE_FRAME]

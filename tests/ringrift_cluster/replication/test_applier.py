@@ -51,7 +51,7 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-async def test_a_damaged_own_snapshot_costs_a_new_one_and_nothing_else(tmp_path: Path, damage: str) -> None:
+async def test_corrupt_local_snapshot_is_replaced_by_a_download(tmp_path: Path, damage: str) -> None:
     cluster = Cluster(tmp_path)
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
@@ -70,7 +70,7 @@ def _tamper(cluster: Cluster, host: str) -> None:
     voter.machine.chain = bytes(32)
 
 
-async def test_a_wrong_chain_costs_a_new_snapshot_from_another_voter(tmp_path: Path) -> None:
+async def test_chain_mismatch_fetches_a_snapshot_from_another_voter(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
@@ -84,7 +84,7 @@ async def test_a_wrong_chain_costs_a_new_snapshot_from_another_voter(tmp_path: P
         assert replica.status().chain == good.machine.chain.hex()
 
 
-async def test_a_second_wrong_chain_halts_the_follower_with_a_sentence(tmp_path: Path) -> None:
+async def test_second_chain_mismatch_halts_the_follower_with_an_error(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
@@ -104,7 +104,7 @@ async def test_a_second_wrong_chain_halts_the_follower_with_a_sentence(tmp_path:
             await replica.propose([item("w9")])
 
 
-async def test_an_index_that_belongs_to_no_entry_of_ours_is_reached_too(tmp_path: Path) -> None:
+async def test_follower_reaches_the_index_of_a_no_op(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
@@ -140,7 +140,7 @@ async def test_a_newer_feature_level_turns_an_older_release_read_only(
         assert await replica.record(Beat("f1", 7)) > 0
 
 
-async def test_an_entry_that_an_older_release_cannot_read_leaves_it_standing_and_readable(
+async def test_unreadable_newer_entry_stalls_the_follower_but_allows_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applier, "SUPPORTED_FEATURE_LEVEL", 0)
@@ -180,7 +180,7 @@ def _feed_unreadable(cluster: Cluster) -> None:
         voter.window.wake()
 
 
-async def test_an_own_snapshot_is_written_every_so_many_entries(tmp_path: Path) -> None:
+async def test_local_snapshot_is_written_periodically(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     async with following(cluster, tmp_path / "f", snapshot_every_entries=10) as replica:
         await caught_up(replica, cluster)
@@ -209,7 +209,7 @@ async def test_a_cluster_whose_level_was_raised_is_followed_by_a_release_that_su
         assert mentions(replica.status().read_only, 2, 1)
 
 
-async def test_a_fresh_read_is_refused_once_the_last_word_is_too_old(tmp_path: Path) -> None:
+async def test_fresh_read_is_refused_when_the_last_contact_is_too_old(tmp_path: Path) -> None:
     now = 0.0
     cluster = Cluster(tmp_path)
     async with cluster.http() as http:

@@ -23,11 +23,11 @@ async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
     made = [await stack.enter_async_context(desk.listening()) for _ in range(count)]
     for words in made:
         await words.next()
-    await eventually(lambda: len(desk.router._broadcast._together) == count)
+    await eventually(lambda: len(desk.router._broadcast._broadcast_group) == count)
     return made
 
 
-async def test_a_stream_begins_with_what_is_there_and_goes_on_with_what_comes(tmp_path: Path) -> None:
+async def test_stream_sends_existing_entries_and_then_new_ones(tmp_path: Path) -> None:
     desk = Desk(tmp_path, beat_s=NEVER_S)
     desk.commit("w1", "w2")
     async with desk.listening() as words:
@@ -40,7 +40,7 @@ async def test_a_stream_begins_with_what_is_there_and_goes_on_with_what_comes(tm
         assert second.source.clock_ms >= first.source.clock_ms
 
 
-async def test_a_position_reads_the_same_alone_and_together(tmp_path: Path) -> None:
+async def test_individual_and_shared_streams_send_the_same_data(tmp_path: Path) -> None:
     desk = Desk(tmp_path)
     desk.commit(*(f"w{n}" for n in range(30)))
     async with desk.listening() as early, desk.listening(20, desk.chain_at(20)) as late:
@@ -49,9 +49,7 @@ async def test_a_position_reads_the_same_alone_and_together(tmp_path: Path) -> N
         assert await late.entries(40) == list(range(21, 61))
 
 
-async def test_a_burst_reaches_a_crowd_as_one_message_that_was_made_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_burst_is_encoded_once_for_all_followers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     desk = Desk(tmp_path, beat_s=NEVER_S, each_s=0.01, moment_s=0.2)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 20)
@@ -68,14 +66,14 @@ async def test_a_burst_reaches_a_crowd_as_one_message_that_was_made_once(
         assert len(made) <= 2
 
 
-async def test_few_are_told_at_once_and_a_crowd_after_its_moment(tmp_path: Path) -> None:
+async def test_updates_are_batched_only_for_many_followers(tmp_path: Path) -> None:
 
     # The second group of followers joins the first, and both groups are counted.
     async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> None:
         for _ in range(count):
             await stack.enter_async_context(desk.listening(*_newest(desk)))
         at_least = desk.router.streams
-        await eventually(lambda: len(desk.router._broadcast._together) == at_least)
+        await eventually(lambda: len(desk.router._broadcast._broadcast_group) == at_least)
 
     desk = Desk(tmp_path, beat_s=NEVER_S, each_s=0.001, moment_s=0.03)
     async with AsyncExitStack() as stack:
@@ -94,7 +92,7 @@ def _newest(desk: Desk) -> tuple[int, str]:
     return (index, desk.chain_at(index)) if index else (0, "00" * 32)
 
 
-async def test_a_quiet_voter_says_every_beat_where_it_stands(tmp_path: Path) -> None:
+async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -> None:
     desk = Desk(tmp_path, beat_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening() as words:
@@ -117,7 +115,7 @@ async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: 
         assert (told.frames, told.source.through) == ([], 2)
 
 
-async def test_a_follower_that_is_ahead_of_its_voter_is_told_so_until_the_voter_has_come_there(tmp_path: Path) -> None:
+async def test_follower_ahead_of_its_voter_is_notified_until_it_catches_up(tmp_path: Path) -> None:
     desk, other = Desk(tmp_path, beat_s=BEAT_S), Desk(tmp_path)
     for one in (desk, other):
         one.commit("w1")
@@ -137,7 +135,7 @@ async def test_a_follower_that_is_ahead_of_its_voter_is_told_so_until_the_voter_
             assert await others.entries(1) == [5]
 
 
-async def test_one_that_is_ahead_and_of_another_history_is_let_go(tmp_path: Path) -> None:
+async def test_follower_ahead_with_a_divergent_history_is_disconnected(tmp_path: Path) -> None:
     desk = Desk(tmp_path, beat_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening(2, "11" * 32) as words:
@@ -146,7 +144,7 @@ async def test_one_that_is_ahead_and_of_another_history_is_let_go(tmp_path: Path
         assert all(not batch.frames for batch in await words.rest())
 
 
-async def test_a_slow_reader_goes_on_alone_and_gets_everything_while_nothing_piles_up_for_it(tmp_path: Path) -> None:
+async def test_slow_reader_receives_all_entries_without_buffering(tmp_path: Path) -> None:
     desk = Desk(tmp_path, keep=20_000)
     async with AsyncExitStack() as stack:
         slow, quick = await crowd(stack, desk, 2)
@@ -158,10 +156,10 @@ async def test_a_slow_reader_goes_on_alone_and_gets_everything_while_nothing_pil
         held = slow.pipe._unread
         desk.commit(*(f"x{n}" for n in range(1000)))
         assert len(await quick.entries(1000)) == 1000
-        assert slow.pipe._unread <= held + 2 * protocol.PIECE_BYTES
+        assert slow.pipe._unread <= held + 2 * protocol.TARGET_BATCH_BYTES
         assert await slow.entries(count + 1000) == list(range(1, count + 1001))
         # Once it has caught up, the slow reader rejoins the shared broadcast.
-        await eventually(lambda: len(desk.router._broadcast._together) == 2)
+        await eventually(lambda: len(desk.router._broadcast._broadcast_group) == 2)
 
 
 async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path) -> None:
@@ -202,7 +200,7 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
                 desk.voter.window.restart(500)
         assert all(not batch.frames for batch in await words.rest())
         await eventually(lambda: desk.router.streams == 0)
-        assert not desk.router._broadcast._together
+        assert not desk.router._broadcast._broadcast_group
 
 
 def _named(desk: Desk, chain: str, seconds: float) -> Any:
@@ -210,7 +208,7 @@ def _named(desk: Desk, chain: str, seconds: float) -> Any:
     return desk.listening(1, chain, seconds, cluster="memory")
 
 
-async def test_one_that_hangs_up_is_forgotten(tmp_path: Path) -> None:
+async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
     desk = Desk(tmp_path, beat_s=BEAT_S)
     async with desk.listening() as words:
         await words.next()
@@ -219,11 +217,11 @@ async def test_one_that_hangs_up_is_forgotten(tmp_path: Path) -> None:
         await eventually(lambda: desk.router.streams == 1)
         desk.commit("w1")
         assert await words.entries(1) == [1]
-    await eventually(lambda: desk.router.streams == 0 and not desk.router._broadcast._together)
+    await eventually(lambda: desk.router.streams == 0 and not desk.router._broadcast._broadcast_group)
 
 
 async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_SLICE", 5)
+    monkeypatch.setattr(module, "_STREAMS_PER_YIELD", 5)
     desk = Desk(tmp_path, beat_s=NEVER_S)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 23)

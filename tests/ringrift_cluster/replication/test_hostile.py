@@ -19,7 +19,7 @@ from ringrift_cluster.client.client import Client
 from ringrift_cluster.client.errors import ClientError
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.session import Answer, Next, Open
-from ringrift_cluster.connections.voters import MAX_ANSWER_BYTES
+from ringrift_cluster.connections.voters import MAX_RESPONSE_BYTES
 from ringrift_cluster.replication import protocol, voter_client
 from ringrift_cluster.replication.voter_client import PositionRefused, ReceivedBatch, VoterClient, VoterFailed
 from statemachine import replica as rp
@@ -71,55 +71,55 @@ CALLS: dict[str, Callable[[VoterClient], Any]] = {
 @pytest.mark.parametrize("status", [200, 400, 409, 500])
 @pytest.mark.parametrize("body", NONSENSE.values(), ids=NONSENSE)
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
-def test_nonsense_of_a_voter_is_an_error_with_a_sentence(call: Any, body: bytes, status: int) -> None:
+def test_invalid_voter_response_raises_a_descriptive_error(call: Any, body: bytes, status: int) -> None:
     voters = asking(lambda request: httpx.Response(status, stream=httpx.ByteStream(body)))
     with pytest.raises((VoterFailed, PositionRefused, rp.ReplicaError)):
         asyncio.run(call(voters))
 
 
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
-def test_an_answer_without_end_is_left(call: Any) -> None:
+def test_endless_response_is_aborted(call: Any) -> None:
     voters = asking(lambda request: httpx.Response(200, content=endless()))
-    with pytest.raises((VoterFailed, rp.ReplicaError), match=f"{MAX_ANSWER_BYTES}|{int.from_bytes(b'xxxx')}"):
+    with pytest.raises((VoterFailed, rp.ReplicaError), match=f"{MAX_RESPONSE_BYTES}|{int.from_bytes(b'xxxx')}"):
         asyncio.run(call(voters))
 
 
 @pytest.mark.parametrize("status", [400, 409, 503])
-def test_a_refusal_without_end_is_left(status: int) -> None:
+def test_endless_error_response_is_aborted(status: int) -> None:
     voters = asking(lambda request: httpx.Response(status, content=endless()))
     with pytest.raises((VoterFailed, PositionRefused)):
         asyncio.run(streamed(voters))
 
 
 @pytest.mark.parametrize("call", [CALLS["propose"], CALLS["heartbeat"]], ids=["propose", "beat"])
-def test_an_answer_that_trickles_is_left(call: Any) -> None:
+def test_trickling_response_is_aborted(call: Any) -> None:
     voters = asking(lambda request: httpx.Response(200, content=trickle()))
     with pytest.raises((VoterFailed, rp.ReplicaError)):
         asyncio.run(call(voters))
 
 
 @pytest.mark.parametrize("status", [200, 503])
-def test_a_stream_that_trickles_is_left(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(voter_client, "TRANSFER_S", 0.2)
+def test_trickling_stream_is_aborted(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(voter_client, "MESSAGE_TIMEOUT_S", 0.2)
     voters = asking(lambda request: httpx.Response(status, content=trickle(begin=b"\0\3\0\0")))
     with pytest.raises(VoterFailed, match=naming(0.2)):
         asyncio.run(streamed(voters))
 
 
-def test_a_voter_that_ends_its_stream_early_is_left_and_one_that_keeps_its_time_is_not() -> None:
+def test_voter_is_abandoned_only_if_its_stream_ends_early() -> None:
     voters = asking(lambda request: httpx.Response(200, stream=httpx.ByteStream(b"")))
     with pytest.raises(VoterFailed):
         asyncio.run(streamed(voters))
     assert asyncio.run(streamed(voters, seconds=0.0)) == []
 
 
-def test_a_stream_that_breaks_off_in_a_message_is_left() -> None:
+def test_stream_truncated_within_a_message_is_aborted() -> None:
     voters = asking(lambda request: httpx.Response(200, stream=httpx.ByteStream(b"\0\0\1\0abc")))
     with pytest.raises(VoterFailed):
         asyncio.run(streamed(voters, seconds=0.0))
 
 
-def test_an_answer_is_not_unpacked() -> None:
+def test_response_is_not_decompressed() -> None:
     asked: list[str] = []
 
     def answer(request: httpx.Request) -> httpx.Response:
@@ -132,7 +132,7 @@ def test_an_answer_is_not_unpacked() -> None:
     assert asked == ["identity"]
 
 
-def test_a_snapshot_without_end_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_snapshot_is_aborted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocol, "MAX_SNAPSHOT_BYTES", 1 << 20)
     voters = asking(lambda request: httpx.Response(200, content=endless()))
     with pytest.raises(VoterFailed, check=lambda error: isinstance(error.__cause__, FileTooLarge)):
@@ -141,7 +141,7 @@ def test_a_snapshot_without_end_is_left(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-def test_a_snapshot_that_breaks_off_goes_on_unless_the_voter_has_a_newer_one(replaced: bool, tmp_path: Path) -> None:
+def test_interrupted_snapshot_resumes_unless_a_newer_one_exists(replaced: bool, tmp_path: Path) -> None:
     old, new = b"a" * 100_000, b"b" * 90_000
     asked: list[tuple[str | None, str | None]] = []
 
@@ -165,7 +165,7 @@ def test_a_snapshot_that_breaks_off_goes_on_unless_the_voter_has_a_newer_one(rep
 
 
 @pytest.mark.parametrize("body", NONSENSE.values(), ids=NONSENSE)
-def test_nonsense_of_a_node_is_a_client_error(body: bytes) -> None:
+def test_invalid_node_response_is_a_client_error(body: bytes) -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(200, content=body + b"\n"))
     with Client("http://a", transport=transport, retry_s=0.1, contact_s=0.1) as client:
         for call in (client.status, client.leader, client.dump):
@@ -176,7 +176,7 @@ def test_nonsense_of_a_node_is_a_client_error(body: bytes) -> None:
                 list(client.events())
 
 
-def test_a_line_of_events_without_end_is_not_collected() -> None:
+def test_endless_event_line_is_not_buffered() -> None:
     flow = Operations.events(Client("http://a"))
     assert isinstance(next(flow), Open)
     assert isinstance(flow.send(Answer(200, {}, b"")), Next)

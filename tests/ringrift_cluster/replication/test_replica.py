@@ -10,14 +10,14 @@ import pytest
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.server import FeedApp
 from statemachine.errors import Done
-from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, on_behalf
+from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, caller_authorization
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
 from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
 from tests.support.messages import mentions, naming
 
 
-async def test_what_a_proposal_answered_can_be_read_at_once(tmp_path: Path) -> None:
+async def test_proposal_result_is_immediately_readable(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
@@ -67,7 +67,7 @@ async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> Non
             await replica.propose([item("w2")], timeout_s=0.2)
 
 
-async def test_without_a_token_that_is_good_for_it_a_follower_neither_follows_nor_proposes(tmp_path: Path) -> None:
+async def test_follower_needs_an_authorized_token_to_follow_or_propose(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, token="right")
     async with following(cluster, tmp_path / "f1", token="wrong") as replica:
         await eventually(lambda: mentions(replica.last_error, 401))
@@ -79,14 +79,14 @@ async def test_without_a_token_that_is_good_for_it_a_follower_neither_follows_no
         assert (await replica.propose([item("w1")])).index > 0
 
 
-async def test_what_a_caller_asks_for_goes_to_the_voters_under_the_callers_own_token(tmp_path: Path) -> None:
+async def test_forwarded_requests_use_the_callers_token(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, token="right")
     async with following(cluster, tmp_path / "f", token="right") as replica:
         await caught_up(replica, cluster)
-        on_behalf.set("Bearer nobody")
+        caller_authorization.set("Bearer nobody")
         with pytest.raises(ReadOnly, match=naming(401)):
             await replica.propose([item("w1")])
-        on_behalf.set("")
+        caller_authorization.set("")
         assert (await replica.propose([item("w1")])).index > 0
 
 

@@ -25,10 +25,10 @@ async def test_entries_after_a_position_come_in_order_with_their_chains(tmp_path
     assert (await desk.message(3, desk.chain_at(3))).frames == []
 
 
-async def test_a_message_is_cut_at_its_bytes_and_says_how_far_it_reaches(
+async def test_message_is_limited_in_bytes_and_reports_its_last_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(protocol, "PIECE_BYTES", 1)
+    monkeypatch.setattr(protocol, "TARGET_BATCH_BYTES", 1)
     desk = Desk(tmp_path)
     desk.commit("w1", "w2", "w3")
     batch = await desk.message()
@@ -40,7 +40,7 @@ async def test_a_position_that_cannot_be_continued_is_refused_with_its_reason(tm
     desk = Desk(tmp_path, keep=2)
     desk.commit("w1", "w2", "w3", "w4")
     for params, code in (
-        ({"after": 0}, protocol.FELL_OUT),
+        ({"after": 0}, protocol.ENTRIES_NOT_RETAINED),
         ({"after": 4}, protocol.OTHER_HISTORY),
         ({"after": 4, "cluster": "another"}, protocol.OTHER_CLUSTER),
     ):
@@ -64,7 +64,7 @@ async def test_a_position_that_cannot_be_continued_is_refused_with_its_reason(tm
         {"seconds": "7200"},
     ],
 )
-async def test_a_question_that_makes_no_sense_is_refused(params: dict[str, str], tmp_path: Path) -> None:
+async def test_invalid_feed_request_is_refused(params: dict[str, str], tmp_path: Path) -> None:
     answer = await Desk(tmp_path).ask(**params)  # type: ignore[arg-type]
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
 
@@ -128,7 +128,7 @@ async def test_the_feed_is_read_only_and_small(tmp_path: Path) -> None:
     assert (await desk.http.get("/feed/other")).status_code == 404
 
 
-async def test_closing_lets_go_of_the_voter_and_of_everyone_who_listens(tmp_path: Path) -> None:
+async def test_closing_unsubscribes_from_the_voter_and_ends_all_streams(tmp_path: Path) -> None:
     desk = Desk(tmp_path)
     desk.commit("w1")
     async with desk.listening() as words, desk.listening() as others:

@@ -46,7 +46,7 @@ def query(after: int = 0, chain: str = ZERO, seconds: float = 60.0) -> dict[str,
     return {"after": after, "chain": chain, "seconds": seconds}
 
 
-async def test_a_stream_is_one_answer_in_chunks_and_its_connection_is_good_for_the_next_request(tmp_path: Path) -> None:
+async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: Path) -> None:
     voter = Voter("a", tmp_path)
     voter.commit([item("w1")])
     async with served(services_of(voter, {})) as port, httpx.AsyncClient() as http:
@@ -66,7 +66,7 @@ async def test_a_stream_is_one_answer_in_chunks_and_its_connection_is_good_for_t
         assert pool.is_idle()
 
 
-async def test_a_reader_that_reads_nothing_is_cut_and_holds_little_until_then(tmp_path: Path) -> None:
+async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: Path) -> None:
     voter = Voter("a", tmp_path, keep=100_000)
     services = services_of(voter, {})
     async with served(services, ConnectionLimits(unread_s=1.0)) as port, httpx.AsyncClient() as http:

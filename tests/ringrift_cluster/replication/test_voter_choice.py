@@ -9,7 +9,7 @@ import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.connections.voters import AVOID_S, VoterConnection
+from ringrift_cluster.connections.voters import UNREACHABLE_PENALTY_S, VoterConnection
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication.follower_replica import WARN_AFTER_FAILURES
 from statemachine.commands import encode_command
@@ -125,7 +125,7 @@ async def test_voters_that_have_all_moved_are_found_where_the_settings_say(tmp_p
     assert replica.snapshots_taken == 1
 
 
-async def test_a_voter_that_is_removed_while_a_command_goes_round_is_no_error() -> None:
+async def test_removing_a_voter_during_command_retries_is_not_an_error() -> None:
     asked: list[str] = []
 
     async def answer(request: httpx.Request) -> httpx.Response:
@@ -151,7 +151,7 @@ async def test_a_voter_that_lost_its_leader_is_left_for_another_one(tmp_path: Pa
         await eventually(lambda: replica.voters.current != alone and replica.status().contact_age_ms < 1_000)
 
 
-async def test_a_quorum_loss_is_one_warning_of_a_follower_and_so_is_its_end(
+async def test_follower_logs_quorum_loss_and_recovery_once_each(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -203,7 +203,7 @@ async def test_a_broken_download_is_continued_where_it_stopped(tmp_path: Path) -
     assert ranges == ["bytes=1000-"]
 
 
-async def test_a_follower_whose_token_is_revoked_is_shut_out_with_a_sentence(tmp_path: Path) -> None:
+async def test_follower_with_a_revoked_token_is_rejected_with_an_error(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, token="right")
     own = CreateToken("node:f", Scope.NODE, hashlib.sha256(b"own").hexdigest(), "f")
     await cluster.leader.propose([encode_command(own)])
@@ -214,7 +214,7 @@ async def test_a_follower_whose_token_is_revoked_is_shut_out_with_a_sentence(tmp
         assert mentions(replica.status().halted, "f1", "node:f", "sold")
 
 
-async def test_entries_out_of_order_are_a_reason_to_leave_a_voter_and_no_reason_to_halt(tmp_path: Path) -> None:
+async def test_out_of_order_entries_switch_voters_without_halting(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     for n in range(3):
         cluster.leader.commit([item(f"w{n}")])
@@ -247,7 +247,7 @@ async def test_garbage_from_a_voter_is_a_reason_to_leave_it(tmp_path: Path) -> N
         assert replica.voters.current != bad
 
 
-async def test_a_leader_that_is_not_reached_from_here_is_not_waited_for_again_and_again() -> None:
+async def test_unreachable_leader_does_not_delay_every_request() -> None:
     asked: list[str] = []
     now = 0.0
 
@@ -263,6 +263,6 @@ async def test_a_leader_that_is_not_reached_from_here_is_not_waited_for_again_an
         for _ in range(3):
             await voters.propose((b"x",), 5.0)
         assert asked == ["private", "a", "a", "a"]
-        now += AVOID_S
+        now += UNREACHABLE_PENALTY_S
         await voters.propose((b"x",), 5.0)
         assert asked[-2:] == ["private", "a"]

@@ -107,7 +107,7 @@ def test_a_step_that_never_comes_holds_others_up_for_a_moment_only() -> None:
     assert [type(command) for command in place_work(fleet.state)] == [PlaceWork]
 
 
-def test_what_people_call_more_urgent_than_a_test_goes_before_it() -> None:
+def test_user_work_with_a_higher_priority_runs_before_a_gating_match() -> None:
     fleet = one_config()
     until_trained(fleet)
     fleet.apply(AddWork("mine", "export", KEY, 101, "selfplay"), AddWork("theirs", "export", KEY, 99, "selfplay"))
@@ -148,7 +148,7 @@ def test_a_verdict_does_not_wait_for_a_machine_that_has_fallen_silent(step: str)
     assert fleet.state.work[matches[0].work].status is WorkStatus.CANCELLED
 
 
-def test_what_waits_for_an_item_is_seen_from_its_inputs_and_its_config() -> None:
+def test_dependents_of_an_item_are_derived_from_inputs_and_config() -> None:
     fleet = one_config()
     candidate = until_trained(fleet)
     settle(fleet)

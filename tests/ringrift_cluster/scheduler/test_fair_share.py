@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_terms, elo_gain
-from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
+from ringrift_cluster.scheduler.fair_share import (
+    Balance,
+    Priority,
+    RunningUsage,
+    ShareTracker,
+    config_shares,
+    priorities,
+)
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -76,13 +83,13 @@ def test_a_config_whose_selfplay_stands_still_rises() -> None:
 
 
 def test_every_config_has_a_quarter_of_the_mean_at_least() -> None:
-    given_parts = parts({"a": Priority(1000, 0, 0, 0, 0), "b": Priority(0, 0, -2, 0, 0)})
+    given_parts = config_shares({"a": Priority(1000, 0, 0, 0, 0), "b": Priority(0, 0, -2, 0, 0)})
     assert given_parts == {"a": 1000, "b": 125}
-    assert parts({"a": Priority(0, 0, 0, 0, 0)}) == {"a": 1}
+    assert config_shares({"a": Priority(0, 0, 0, 0, 0)}) == {"a": 1}
 
 
-def test_who_has_used_a_job_more_than_its_part_is_over_it() -> None:
-    claims = Claims({"a": 60, "b": 20, "c": 20}.__getitem__)
+def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
+    claims = ShareTracker({"a": 60, "b": 20, "c": 20}.__getitem__)
     claims.use("a", 60 * MINUTE)
     assert not claims.is_over("a"), "nobody else wants any"
     claims.use("b", 0)
@@ -93,10 +100,10 @@ def test_who_has_used_a_job_more_than_its_part_is_over_it() -> None:
     assert not claims.is_over("a")
 
 
-def test_gpus_and_cpu_slots_are_shared_apart() -> None:
+def test_gpus_and_cpu_slots_are_shared_separately() -> None:
     cluster = two_configs()
     cluster.do(item("w"), bound("w", "a"))
-    balance = Balance(cluster.state, Running(cluster.state.jobs.values()))
+    balance = Balance(cluster.state, RunningUsage(cluster.state.jobs.values()))
     assert balance.types[False].used == {"selfplay": 10 * MINUTE}
     assert balance.types[True].used == {}
 
@@ -110,7 +117,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     cluster.do(item("search-0", "search", ""), bound("search-0", "a"), started("search-0"))
     cluster.after(1_000).do(completed("search-0"))
     cluster.do(item("more", "export"), item("others", "export", "hex8_2p"), item("search-1", "search", ""))
-    balance = Balance(cluster.state, Running())
+    balance = Balance(cluster.state, RunningUsage())
     rows = [cluster.state.work[name] for name in ("more", "others", "search-1")]
     assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
 

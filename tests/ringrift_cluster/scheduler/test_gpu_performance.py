@@ -61,7 +61,7 @@ ORDER = [
 ]
 
 
-def test_cards_are_in_the_order_of_what_they_do() -> None:
+def test_gpus_are_ranked_by_performance() -> None:
     found = [(gpu_power(name, gib * GIB), name) for name, gib in ORDER]
     assert found == sorted(found, key=lambda one: -one[0])
 
@@ -88,7 +88,7 @@ def peer_of(*gpus: Gpu, ram_bytes: int = 0) -> Peer:
     return fleet.state.peers["a"]
 
 
-def test_a_slice_is_worth_its_share_though_its_node_tells_the_name_of_the_whole_device() -> None:
+def test_a_gpu_slice_is_rated_by_its_share_despite_the_device_name() -> None:
     name = "NVIDIA H100 80GB HBM3"
     parts = [Gpu(f"MIG-{n}", name, 10 * GIB, part_of="GPU-0") for n in range(2)]
     halves = [Gpu(f"MIG-b{n}", "NVIDIA B200", 90 * GIB, part_of="GPU-1") for n in range(2)]
@@ -97,7 +97,7 @@ def test_a_slice_is_worth_its_share_though_its_node_tells_the_name_of_the_whole_
     assert gpu_powers(peer) == {"MIG-0": 250, "MIG-1": 250, "MIG-b0": 2250, "MIG-b1": 2250, "GPU-2": 330}
 
 
-def test_an_unlisted_chip_that_has_the_memory_of_its_machine_is_no_card_of_that_size() -> None:
+def test_an_unknown_unified_memory_chip_is_not_rated_by_its_memory() -> None:
     chip = Gpu("GPU-0", "NVIDIA GX9", 128 * GIB)
     assert (
         gpu_powers(peer_of(chip, ram_bytes=128 * GIB))["GPU-0"]

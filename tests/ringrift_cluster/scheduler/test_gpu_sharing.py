@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.scheduler.gpu_sharing import FORGET_MS, gpu_speeds, most_jobs, target_jobs
+from ringrift_cluster.scheduler.gpu_sharing import MEASUREMENT_TTL_MS, gpu_speeds, max_jobs_per_gpu, target_jobs
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import as_known_at
 from statemachine.schema.figures import Speed, speed_key
@@ -39,19 +39,19 @@ def measured(*speeds: int, work_type: str = "selfplay") -> Cluster:
         ((100, 30), 1),
     ],
 )
-def test_another_job_joins_while_all_together_play_more(speeds: tuple[int, ...], most: int) -> None:
-    assert most_jobs(measured(*speeds).state)(CARD) == most
+def test_another_job_is_added_while_total_throughput_increases(speeds: tuple[int, ...], most: int) -> None:
+    assert max_jobs_per_gpu(measured(*speeds).state)(CARD) == most
 
 
-def test_old_figures_are_measured_again_and_short_jobs_say_nothing() -> None:
+def test_old_speeds_are_measured_again_and_short_jobs_are_ignored() -> None:
     cluster = measured(100, 30)
-    cluster.state.cluster = type(cluster.state.cluster)(clock_ms=cluster.now_ms + FORGET_MS, feature_level=2)
-    assert most_jobs(cluster.state)(CARD) == 1
-    assert most_jobs(measured(100, 90, work_type="evaluation").state)(CARD) == 1
+    cluster.state.cluster = type(cluster.state.cluster)(clock_ms=cluster.now_ms + MEASUREMENT_TTL_MS, feature_level=2)
+    assert max_jobs_per_gpu(cluster.state)(CARD) == 1
+    assert max_jobs_per_gpu(measured(100, 90, work_type="evaluation").state)(CARD) == 1
 
 
 def test_below_feature_level_2_the_limits_alone_decide() -> None:
-    assert most_jobs(given().state)(CARD) == 16
+    assert max_jobs_per_gpu(given().state)(CARD) == 16
 
 
 def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -> None:
@@ -91,4 +91,4 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     for number in range(played):
         row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
         cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row
-    assert most_jobs(cluster.state)(CARD) == most
+    assert max_jobs_per_gpu(cluster.state)(CARD) == most

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.diagnostics.why import Reasons
-from ringrift_cluster.scheduler.placement import LONG_MS, TURNS, place_work
+from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESHOLD_MS, place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
 from statemachine.types import Needs
@@ -78,7 +78,7 @@ def test_a_large_item_starts_before_the_small_ones_run_out(size, work_type):
 @pytest.mark.parametrize("seed", range(5))
 def test_small_items_that_have_waited_long_do_not_break_a_reservation(seed):
     cluster = busy(SLOT)
-    advance(cluster, LONG_MS)
+    advance(cluster, STARVATION_THRESHOLD_MS)
     cluster.do(node("n1", slots=2))
     cluster.do(*place_work(cluster.state), item("large", "task", needs=Needs(cpu_slots=4), priority=200))
     for work in [name for name in running(cluster) if cluster.job(name).peer == "n0"][1:]:
@@ -94,7 +94,7 @@ def test_a_large_item_of_low_priority_yields_until_it_has_waited_long():
     cluster = busy(SLOT, nodes=2, priority=50)
     cluster.do(item("large", "task", needs=Needs(cpu_slots=4), priority=1))
     assert not starts(cluster, seed=1, within=20)
-    advance(cluster, (TURNS - 1) * LONG_MS)
+    advance(cluster, (AGING_PERIOD - 1) * STARVATION_THRESHOLD_MS)
     assert starts(cluster, seed=1, within=20)
 
 
@@ -118,9 +118,9 @@ def test_a_reservation_leaves_other_resources_free_and_is_explained():
     assert place_work(cluster.state) == []
     reasons, work = Reasons(cluster.state), cluster.state.work
     large, small, idle = (
-        reasons.of_item(work["large"]),
-        reasons.of_item(work["s4"]),
-        reasons.of_node(cluster.state.peers["n0"]),
+        reasons.explain_item(work["large"]),
+        reasons.explain_item(work["s4"]),
+        reasons.explain_node(cluster.state.peers["n0"]),
     )
     assert [why.reasons[0].code for why in (large, small, idle)] == ["room_kept"] * 3
     assert "s1.1" in large.sentence

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
-from ringrift_cluster.scheduler.gpu_affinity import size_of, suitable_gpus
-from ringrift_cluster.scheduler.node_cache import nodes_of
+from ringrift_cluster.scheduler.gpu_affinity import board_size_class, suitable_gpus
+from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.placement import place_work
-from ringrift_cluster.scheduler.queue_order import Turns
+from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
@@ -90,18 +90,18 @@ def test_a_gpu_that_becomes_free_goes_to_the_waiting_board_that_it_suits() -> No
     assert command.work == "urgent"
 
 
-def test_who_lets_others_go_first_keeps_its_place_among_its_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_item_that_yields_keeps_its_position_in_its_own_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
     placed(fleet, play("hex8_2p"))
     fleet.apply(play("hex8_2p", "small"), AddWork("export", "export", template="selfplay", priority=1, needs=Needs()))
     asked: dict[str, set[bool]] = {}
-    add = Turns.add
+    add = QueueHeads.add
 
-    def noted(turns: Turns, number: int, row: Work, *, on_gpu: bool) -> None:
+    def noted(turns: QueueHeads, number: int, row: Work, *, on_gpu: bool) -> None:
         asked.setdefault(row.work, set()).add(on_gpu)
         add(turns, number, row, on_gpu=on_gpu)
 
-    monkeypatch.setattr(Turns, "add", noted)
+    monkeypatch.setattr(QueueHeads, "add", noted)
     assert {command.work for command in place_work(fleet.state) if isinstance(command, PlaceWork)} == {
         "small",
         "export",
@@ -144,7 +144,7 @@ def test_a_loaded_machine_gets_work_last(load: MachineLoad, needs: Needs) -> Non
     ],
 )
 def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
-    assert size_of(config) == size
+    assert board_size_class(config) == size
 
 
 @settings(max_examples=60, deadline=None)
@@ -152,11 +152,11 @@ def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
     st.dictionaries(st.sampled_from(["hex8_2p", "square8_2p", "square19_2p", "hexagonal_2p"]), st.integers(0, 1000)),
     st.dictionaries(st.integers(1, 5_000), st.integers(0, 50), max_size=12),
 )
-def test_each_size_of_board_has_what_its_configs_weigh_of_all_gpus(
+def test_each_board_size_gets_gpus_in_proportion_to_its_config_weights(
     weights: dict[str, int], powers: dict[int, int]
 ) -> None:
     found = suitable_gpus(weights, powers)
-    sizes = {size_of(config) for config in weights}
+    sizes = {board_size_class(config) for config in weights}
     assert set(found) == (sizes if len(sizes) > 1 and any(powers.values()) else set())
     ordered = [found[size] for size in sorted(found)]
     assert all(a.least <= b.least and a.most <= b.most for a, b in pairwise(ordered))
@@ -164,7 +164,8 @@ def test_each_size_of_board_has_what_its_configs_weigh_of_all_gpus(
         there = [power for power, count in powers.items() if count]
         assert (ordered[0].least, ordered[-1].most) == (min(there), max(there))
         parts = {
-            size: sum(max(weight, 1) for config, weight in weights.items() if size_of(config) == size) for size in sizes
+            size: sum(max(weight, 1) for config, weight in weights.items() if board_size_class(config) == size)
+            for size in sizes
         }
         whole = sum(parts.values())
         assert sum(found[size].time * parts[size] / whole for size in sizes) == pytest.approx(1)
@@ -195,6 +196,6 @@ def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_again
 @pytest.mark.parametrize(("profile", "even"), [(Profile.FLEET, False), (Profile.DEMO, True)])
 def test_only_configs_that_play_on_gpus_get_more_time_for_weak_ones(profile: Profile, even: bool) -> None:
     fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
-    nodes = nodes_of(fleet.state)
+    nodes = node_cache_for(fleet.state)
     nodes.refresh(fleet.state)
     assert {nodes.time(config) == 1.0 for config in fleet.state.configs()} == {even}

@@ -73,7 +73,7 @@ def test_an_item_that_waits_long_has_its_turn_before_more_urgent_ones_of_its_cla
     assert ratings == [f"rating{n}" for n in range(len(ratings))]
 
 
-def test_who_has_had_more_than_its_share_waits_however_high_its_priority(fleet: Fleet) -> None:
+def test_work_over_its_fair_share_waits_regardless_of_priority(fleet: Fleet) -> None:
     join(fleet, "a", cpu_slots=3)
     for n in range(3):
         add(fleet, f"old{n}", config="connect4_2p")
@@ -168,7 +168,7 @@ def test_a_job_for_two_gpus_gets_no_mig_instances(fleet: Fleet, work_type: str) 
     join(fleet, "a", gpus=(*parts, whole[0]))
     add(fleet, "two", work_type=work_type, needs=Needs(gpus=2))
     assert placements(fleet) == []
-    (reason,) = Reasons(fleet.state).of_item(fleet.state.work["two"]).reasons
+    (reason,) = Reasons(fleet.state).explain_item(fleet.state.work["two"]).reasons
     assert (reason.code, "MIG" in reason.detail) == ("gpu", True)
     join(fleet, "b", gpus=(*parts, *whole))
     (command,) = place_work(fleet.state)
@@ -250,7 +250,7 @@ def test_an_item_goes_to_another_of_its_nodes_after_one_has_failed_it(fleet: Fle
     assert placements(fleet) == [("w", "c")]
 
 
-def test_a_thousand_items_that_nobody_can_run_hide_nothing_behind_them(fleet: Fleet) -> None:
+def test_a_thousand_unschedulable_items_do_not_block_later_items(fleet: Fleet) -> None:
     for n in range(600):
         add(fleet, f"blocked{n}", priority=90, needs=Needs(labels=("moon",)))
     add(fleet, "runnable", priority=10)
@@ -258,7 +258,7 @@ def test_a_thousand_items_that_nobody_can_run_hide_nothing_behind_them(fleet: Fl
     assert placements(fleet) == [("runnable", "a")]
 
 
-def test_needs_that_nobody_can_meet_are_asked_about_once_a_pass(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsatisfiable_requirements_are_checked_once_per_pass(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     for n in range(300):
         add(fleet, f"w{n}", config="connect4_2p")
         add(fleet, f"v{n}", config="square8_2p")
@@ -307,7 +307,7 @@ def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
 def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_selection, "MAX_LOOKS", 10)
+    monkeypatch.setattr(node_selection, "MAX_NODE_EVALUATIONS", 10)
     for n in range(35):
         fleet.join(f"n{n}", PeerFacts(cpu_slots=1))
         add(fleet, f"w{n}")
@@ -332,8 +332,8 @@ def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
         ([9, 9, 9], 2, [1, 1, 1]),
     ],
 )
-def test_the_looks_of_a_pass_are_shared_by_all_classes(sizes: list[int], budget: int, given: list[int]) -> None:
-    assert placement.shares(sizes, budget) == given
+def test_the_scan_budget_of_a_pass_is_shared_by_all_classes(sizes: list[int], budget: int, given: list[int]) -> None:
+    assert placement.split_budget(sizes, budget) == given
 
 
 def test_classes_that_cannot_run_now_do_not_keep_a_pass_from_looking_at_the_others(

@@ -64,7 +64,7 @@ def test_selfplay_goes_on_until_a_training_has_waited_longer_than_the_setting(fl
     assert "overdue-1" in command.reason
 
 
-def test_room_that_is_being_made_is_neither_made_twice_nor_given_to_others(fleet: Fleet) -> None:
+def test_preempted_capacity_is_reserved_and_not_preempted_twice(fleet: Fleet) -> None:
     training(fleet)
     wait(fleet)
     fleet.apply(*preempt_selfplay(fleet.state))
@@ -132,7 +132,7 @@ def test_two_overdue_trainings_get_room_of_their_own(fleet: Fleet) -> None:
     assert sorted(stopped(fleet)) == ["s0.1", "s1.1", "s2.1"]
 
 
-def test_where_slots_are_short_as_well_those_that_began_last_stop(fleet: Fleet) -> None:
+def test_the_newest_jobs_are_preempted_when_slots_are_also_short(fleet: Fleet) -> None:
     for name in ("c0", "c1"):
         fleet.apply(AddWork(name, "selfplay", "connect4_2p", template="selfplay"), PlaceWork(name, "a", 1))
     training(fleet, needs=Needs(cpu_slots=1))
@@ -172,7 +172,7 @@ def test_a_training_that_a_free_peer_can_take_stops_nobody(fleet: Fleet) -> None
     assert (first.work, first.peer) == ("t", "b")
 
 
-def test_a_training_that_waits_for_something_else_hides_none_that_lacks_only_room(fleet: Fleet) -> None:
+def test_a_blocked_training_does_not_prevent_preemption_for_another(fleet: Fleet) -> None:
     fleet.apply(AddWork("never", "export"))
     fleet.apply(AddWork("later", "training", "connect4_2p", template="training", needs=WHOLE, depends_on=("never",)))
     fleet.apply(AddWork("theirs", "training", "connect4_2p", needs=WHOLE))

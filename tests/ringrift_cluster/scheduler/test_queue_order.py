@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from ringrift_cluster.scheduler.fair_share import Balance, Running
+from ringrift_cluster.scheduler.fair_share import Balance, RunningUsage
 from ringrift_cluster.scheduler.node_selection import placeholder_job
-from ringrift_cluster.scheduler.queue_order import Turns
+from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands.work import AddWork
 from statemachine.types import Needs
 from tests.support.fleet import Fleet
@@ -28,8 +28,8 @@ def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_befor
         fleet.apply(AddWork(f"w{number}", kind, rng.choice(names), priority, "selfplay", needs=needs))
     state = fleet.state
     queues = [[state.work[name] for _, _, name in group.queue] for _, _, group in state.index.groups()]
-    balance = Balance(state, Running(), {name: rng.uniform(1, 20) for name in names})
-    turns = Turns(balance)
+    balance = Balance(state, RunningUsage(), {name: rng.uniform(1, 20) for name in names})
+    turns = QueueHeads(balance)
     heads = dict(enumerate(queue.pop(0) for queue in queues))
     for number, row in heads.items():
         turns.add(number, row, on_gpu=state.needs_of(row.spec).gpus > 0)

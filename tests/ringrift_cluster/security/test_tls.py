@@ -18,13 +18,13 @@ import pytest
 from ringrift_cluster.security.certs import (
     CertificateError,
     KeyPair,
-    for_browsers,
     identity,
     issue,
     make_authority,
+    make_browser_authority,
     read_certificate,
 )
-from ringrift_cluster.security.tls import Tls, TlsError, TlsFiles, client_context, end_warning, peer_identity
+from ringrift_cluster.security.tls import Tls, TlsError, TlsFiles, client_context, expiry_warning, peer_identity
 from tests.support.pki import Authority
 
 NOW = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
@@ -57,7 +57,7 @@ def test_a_certificate_that_names_two_nodes_names_none() -> None:
     assert identity(["https://a"]) is None
 
 
-def test_what_cannot_be_certified_is_refused_in_a_sentence() -> None:
+def test_invalid_certificate_requests_give_a_clear_error() -> None:
     root, other = make_authority("root", NOW, 9), make_authority("other", NOW, 9)
     for authority, host, said in (
         (root, "no host\u00e4", "no host\u00e4"),
@@ -108,14 +108,14 @@ def test_in_a_browser_the_authority_vouches_for_the_voters_alone(
     now = dt.datetime.now(dt.UTC)
     root = make_authority("root", now, 100)
     server = issue(root, "a", True, (host,), now, 30)
-    assert shakes_hands(for_browsers(root, hosts, now), server, host, tmp_path) is trusted
+    assert shakes_hands(make_browser_authority(root, hosts, now), server, host, tmp_path) is trusted
     assert shakes_hands(root.cert, server, host, tmp_path), "nodes take it in any case"
 
 
 # --- files in use -----------------------------------------------------------------------------------
 
 
-def test_files_that_do_not_fit_together_are_named(authority: Authority, tmp_path: Path) -> None:
+def test_mismatched_tls_files_are_reported(authority: Authority, tmp_path: Path) -> None:
     good = authority.issue("v1")
     other = authority.issue("v2")
     junk = tmp_path / "junk"
@@ -130,7 +130,7 @@ def test_files_that_do_not_fit_together_are_named(authority: Authority, tmp_path
             Tls(files)
 
 
-def test_files_that_are_saved_in_another_form_are_named_with_the_form(authority: Authority, tmp_path: Path) -> None:
+def test_tls_files_in_another_format_are_reported_with_the_format(authority: Authority, tmp_path: Path) -> None:
     good = authority.issue("v1")
     assert good.cert is not None
     saved = tmp_path / "saved"
@@ -206,7 +206,7 @@ async def test_a_new_certificate_serves_new_connections_and_old_ones_go_on(autho
             writer.transport.abort()
 
 
-def test_half_a_pair_changes_nothing_until_the_other_half_is_there(
+def test_certificate_and_key_are_reloaded_only_as_a_matching_pair(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ringrift.tls")
@@ -232,7 +232,7 @@ def test_half_a_pair_changes_nothing_until_the_other_half_is_there(
 async def test_a_replaced_file_is_noticed_without_a_signal(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringrift_cluster.security.tls.CHECK_S", 0.01)
+    monkeypatch.setattr("ringrift_cluster.security.tls.RELOAD_INTERVAL_S", 0.01)
 
     tls = Tls(authority.issue("v1"))
     before = tls.facts
@@ -244,9 +244,7 @@ async def test_a_replaced_file_is_noticed_without_a_signal(
     watching.cancel()
 
 
-async def test_a_second_authority_is_believed_as_soon_as_it_is_in_the_file(
-    authority: Authority, tmp_path: Path
-) -> None:
+async def test_added_ca_is_trusted_immediately(authority: Authority, tmp_path: Path) -> None:
     tls = Tls(authority.issue("v1"))
     other = Authority(tmp_path / "other")
     newer = Tls(other.issue("v2"))
@@ -261,7 +259,7 @@ async def test_a_second_authority_is_believed_as_soon_as_it_is_in_the_file(
         both[1].transport.abort()
 
 
-async def test_an_authority_that_was_taken_out_is_believed_no_longer(authority: Authority, tmp_path: Path) -> None:
+async def test_removed_ca_is_no_longer_trusted(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other")
     newer = Tls(other.issue("v2"))
     assert newer.http_server is not None
@@ -277,7 +275,7 @@ async def test_an_authority_that_was_taken_out_is_believed_no_longer(authority: 
             await opened(port, tls.http_client)
 
 
-def test_a_certificate_that_would_convince_nobody_is_not_taken_into_use(authority: Authority, tmp_path: Path) -> None:
+def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path / "stranger")
     tls = Tls(authority.issue("v1"))
     before = tls.facts
@@ -303,7 +301,7 @@ def test_a_certificate_that_would_convince_nobody_is_not_taken_into_use(authorit
     assert tls.facts != before
 
 
-def test_a_certificate_that_ends_soon_is_spoken_of(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+def test_expiring_certificate_causes_a_warning(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     tls = Tls(authority.files("v1", authority.make("v1", days=30, age=25)))
     assert "event=tls_ends_soon" in caplog.text
     assert 4 * 86_400 < tls.metrics()["tls_certificate_left_seconds"] <= 5 * 86_400
@@ -313,24 +311,24 @@ def test_a_certificate_that_ends_soon_is_spoken_of(authority: Authority, caplog:
     assert tls.complaint == ""
 
 
-def test_a_node_that_runs_for_long_complains_of_its_certificate_three_weeks_before_the_end() -> None:
+def test_running_node_warns_three_weeks_before_certificate_expiry() -> None:
     facts = read_certificate(issue(make_authority("root", NOW, 100), "v1", True, (), NOW, 90).cert, NOW)
     cert, day = Path("v1.crt"), dt.timedelta(days=1)
-    assert end_warning(cert, facts, NOW + 69 * day) == ""
+    assert expiry_warning(cert, facts, NOW + 69 * day) == ""
     for days in (70, 89, 91):
-        assert re.search(r"v1\.crt.*2030-04-01", end_warning(cert, facts, NOW + days * day))
+        assert re.search(r"v1\.crt.*2030-04-01", expiry_warning(cert, facts, NOW + days * day))
 
 
-def test_a_certificate_that_is_issued_for_days_is_complained_of_in_its_last_third() -> None:
+def test_short_lived_certificate_warns_in_its_last_third() -> None:
     facts = read_certificate(issue(make_authority("root", NOW, 100), "v1", True, (), NOW, 9).cert, NOW)
     day = dt.timedelta(days=1)
-    assert [bool(end_warning(Path("v1.crt"), facts, NOW + days * day)) for days in (0, 5, 7)] == [False, False, True]
+    assert [bool(expiry_warning(Path("v1.crt"), facts, NOW + days * day)) for days in (0, 5, 7)] == [False, False, True]
 
 
 # --- revoked certificates ---------------------------------------------------------------------------
 
 
-async def test_a_revoked_certificate_opens_nothing_and_what_it_opened_ends(authority: Authority) -> None:
+async def test_revoked_certificate_is_rejected_and_its_connections_close(authority: Authority) -> None:
     tls, client = Tls(authority.issue("v1")), Tls(authority.issue("v2"))
     assert tls.http_server is not None
     async with echoing(tls.http_server) as port:
@@ -355,7 +353,7 @@ async def test_a_revoked_certificate_opens_nothing_and_what_it_opened_ends(autho
         assert client.metrics()["tls_revoked_certificates"] == 1
 
 
-def test_http_clients_take_a_revoked_server_for_one_that_is_gone(authority: Authority) -> None:
+def test_http_clients_treat_a_revoked_server_as_unreachable(authority: Authority) -> None:
     class Answer(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
@@ -397,9 +395,7 @@ def test_http_clients_take_a_revoked_server_for_one_that_is_gone(authority: Auth
         serving.join()
 
 
-def test_a_list_that_is_older_forged_or_gone_does_not_take_the_place_of_a_newer_one(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_older_forged_or_missing_crl_does_not_replace_a_newer_one(authority: Authority, tmp_path: Path) -> None:
     tls, crl = Tls(authority.issue("v1")), authority.directory / "ca.crl"
     authority.issue("v2")
     older = authority.revoke("v2")
@@ -429,9 +425,7 @@ def test_a_list_that_is_older_forged_or_gone_does_not_take_the_place_of_a_newer_
             assert str(refusal.value) in tls.complaint
 
 
-def test_the_list_of_an_authority_that_was_taken_out_keeps_no_node_from_its_work(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_crl_of_a_removed_ca_does_not_block_nodes(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other")
     authority.issue("v2")
     authority.revoke("v2")
@@ -453,9 +447,7 @@ def test_the_list_of_an_authority_that_was_taken_out_keeps_no_node_from_its_work
     assert tls.complaint == ""
 
 
-def test_lists_of_several_authorities_stand_in_one_file_and_that_of_one_that_left_means_nothing(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_crl_file_supports_several_cas_and_ignores_removed_ones(authority: Authority, tmp_path: Path) -> None:
     # Both CAs have the same name and differ only in their keys.
     other = Authority(tmp_path / "other")
     files = authority.issue("v1")

@@ -38,7 +38,7 @@ def an_hour_on(facts, needs, gpus=(), *steps):
 )
 def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
     cluster = an_hour_on(facts, needs, gpus, machine(cents=100))
-    found = costs.of_job(cluster.state, cluster.job("w"))
+    found = costs.job_cost(cluster.state, cluster.job("w"))
     assert (found.cent_ms, found.unpriced_ms) == (cents * HOUR, 0)
     assert found.machine_ms == HOUR * max(len(gpus), 1)
 
@@ -55,26 +55,26 @@ def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
     ],
     ids=["unknown", "not said", "free", "said", "rented", "billed"],
 )
-def test_the_provider_knows_the_price_before_the_setting_does(steps, cents):
+def test_the_provider_price_takes_precedence_over_the_setting(steps, cents):
     cluster = an_hour_on({"gpus": 1}, Needs(gpus=1), ("gpu0",), *steps)
-    assert costs.price_of(cluster.state, "a") == cents
+    assert costs.hourly_price(cluster.state, "a") == cents
     known = Cost(HOUR, 0, HOUR) if cents is None else Cost(HOUR, cents * HOUR)
-    assert costs.of_job(cluster.state, cluster.job("w")) == known
+    assert costs.job_cost(cluster.state, cluster.job("w")) == known
 
 
 def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     cluster = an_hour_on({"slots": 1}, Needs(), (), machine(cents=10))
     job, end = cluster.job("w"), cluster.now_ms
-    assert costs.of_job(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
-    assert costs.of_job(cluster.state, job, end + 1) == Cost()
+    assert costs.job_cost(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
+    assert costs.job_cost(cluster.state, job, end + 1) == Cost()
     cluster.do(item("lost"), bound("lost", "a"), started("lost"))
     cluster.after(HOUR)
     lost = cluster.state.jobs["lost.1"]
-    assert (lost.actual, costs.of_job(cluster.state, lost)) == ("lost", Cost())
+    assert (lost.actual, costs.job_cost(cluster.state, lost)) == ("lost", Cost())
     cluster.do(RemovePeer("a"))
-    assert costs.of_job(cluster.state, job) == Cost(HOUR, 0, HOUR), "nobody knows how large the machine was"
+    assert costs.job_cost(cluster.state, job) == Cost(HOUR, 0, HOUR), "nobody knows how large the machine was"
 
 
 def test_sums_stay_numbers_that_the_log_can_hold():
     assert costs.total([Cost(1, 2, 3), Cost(4, 5, 6)]) == Cost(5, 7, 9)
-    assert costs.total([Cost(costs.MOST, costs.MOST, 0)] * 3) == Cost(costs.MOST, costs.MOST, 0)
+    assert costs.total([Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)] * 3) == Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)

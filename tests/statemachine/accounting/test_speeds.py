@@ -109,18 +109,18 @@ def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it
     played(cluster, "known", games=60, minutes=1)
     cluster.do(item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
     row = cluster.state.work["w"]
-    assert speeds.settled(row, cluster.job("w")).spec.params == {"games": "600"}
+    assert speeds.with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
     cluster.do(failed("w", "infrastructure"))
     cluster.after(MINUTE)
     cluster.do(claimed("c", "theirs"))
-    assert speeds.params_of(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
+    assert speeds.job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
 
 
 def test_an_item_that_names_its_games_plays_them():
     cluster = learning(item("w", params={"games": "64"}), bound("w", "a"))
     row = cluster.state.work["w"]
     assert cluster.job("w").games is UNSET
-    assert speeds.settled(row, cluster.job("w")) is row
+    assert speeds.with_job_params(row, cluster.job("w")) is row
 
 
 @pytest.mark.parametrize(("config", "games"), [("unheard", 50), (CONFIG, 80)])
@@ -149,7 +149,7 @@ def test_jobs_without_games_or_without_a_start_or_of_an_unknown_config_say_nothi
     assert not cluster.state.speeds
 
 
-def test_a_full_table_forgets_what_was_not_written_for_longest(monkeypatch):
+def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
     monkeypatch.setattr(speeds, "MAX_ROWS", 2)
     cluster = learning()
     for worker in ("x", "y", "x", "z"):
@@ -162,7 +162,7 @@ def test_a_full_table_forgets_what_was_not_written_for_longest(monkeypatch):
 
 def test_an_unknown_device_is_a_gpu_without_a_name():
     cluster = learning()
-    assert speeds.device_of(cluster.state, "a", ("gone",), "") == "gpu"
+    assert speeds.job_device(cluster.state, "a", ("gone",), "") == "gpu"
     assert speeds.median(Speed("selfplay", CONFIG, "L4", 1, (3, 1, 2), 0)) == 2
 
 

@@ -9,7 +9,7 @@ from statemachine.alarms.current import alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.evaluation.gauntlets import watch_of
+from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
@@ -67,7 +67,7 @@ def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons()
     assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
 
 
-def test_a_node_that_takes_work_again_or_is_gone_is_none() -> None:
+def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
     cluster = given(node("a", not_ready="low disk"), node("b"))
     assert [(alarm.kind, alarm.count) for alarm in alarms(cluster.state)] == [("not_ready", 1)]
     assert alarms(cluster.after(st.Timing().dead_after_ms, beating=("b",)).state) == ()
@@ -112,7 +112,7 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
         return evidence
 
     cluster.do(PromoteModel(CONFIG, new, old, tested("g", "accepted", wins=9)))
-    watch = watch_of(cluster.state, cluster.state.models[new])
+    watch = regression_check_for(cluster.state, cluster.state.models[new])
     assert watch is not None
     tested(watch[0], "rejected", losses=9)
     assert found() == []

@@ -9,7 +9,7 @@ import pytest
 
 from statemachine.alarms import deviations
 from statemachine.alarms.current import alarms
-from statemachine.alarms.deviations import chi_square_tail, difference, latest_pairs
+from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, latest_pairs
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
@@ -44,10 +44,10 @@ def test_the_tail_of_the_chi_square_distribution_is_that_of_the_tables(statistic
 
 
 def test_few_or_equal_results_tell_nothing():
-    assert difference((0, 0, 0), (5, 5, 5)) is None
-    assert difference((1, 0, 1), (500, 0, 500)) is None
-    assert difference((0, 90, 0), (0, 90, 0)) is None
-    assert difference((30, 30, 30), (30, 30, 30)) == 1
+    assert homogeneity_p_value((0, 0, 0), (5, 5, 5)) is None
+    assert homogeneity_p_value((1, 0, 1), (500, 0, 500)) is None
+    assert homogeneity_p_value((0, 90, 0), (0, 90, 0)) is None
+    assert homogeneity_p_value((30, 30, 30), (30, 30, 30)) == 1
 
 
 def match(number: int, peer: str, wins: int, losses: int, draws: int = 0) -> RecordMatch:
@@ -166,7 +166,7 @@ def test_the_sums_by_node_are_the_same_after_a_snapshot():
     assert again == cluster.state.index.results_by_node
 
 
-def test_the_alarms_compare_a_large_fleet_in_several_looks(monkeypatch):
+def test_a_large_fleet_is_compared_over_several_iterations(monkeypatch):
     """Comparing hundreds of nodes over many pairs in one step would block the Raft log for a second."""
     monkeypatch.setattr(deviations, "MAX_COMPARED", 100)
     state = State()

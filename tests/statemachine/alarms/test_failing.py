@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine.alarms.current import alarms
-from statemachine.alarms.failing import IN_A_ROW, LONGEST_PAUSE_MS, PAUSE_MS, failing_selfplay
+from statemachine.alarms.failing import MAX_BACKOFF_MS, MIN_BACKOFF_MS, MIN_CONSECUTIVE_FAILURES, failing_selfplay
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.support.messages import integers_in, mentions
@@ -44,7 +44,7 @@ def hopeless() -> Cluster:
 def test_one_failure_or_two_change_nothing() -> None:
     cluster = given(template(), game_config()).after(MINUTE)
     fail(cluster, *"ab")
-    assert len("ab") < IN_A_ROW
+    assert len("ab") < MIN_CONSECUTIVE_FAILURES
     assert failing_selfplay(cluster.state, CONFIG) is None
     assert "failing_selfplay" not in [alarm.kind for alarm in alarms(cluster.state)]
 
@@ -57,15 +57,15 @@ def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
         assert pause_ms(cluster) == 0
         fail(cluster, name)
         pauses.append(pause_ms(cluster))
-    assert pauses == [PAUSE_MS * n for n in (1, 1, 2, 4, 8, 8, 8)]
-    assert pauses[-1] == LONGEST_PAUSE_MS
+    assert pauses == [MIN_BACKOFF_MS * n for n in (1, 1, 2, 4, 8, 8, 8)]
+    assert pauses[-1] == MAX_BACKOFF_MS
 
 
 def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     cluster = hopeless()
     (alarm,) = [alarm for alarm in alarms(cluster.state) if alarm.kind == "failing_selfplay"]
     assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
-    cluster.after(PAUSE_MS)
+    cluster.after(MIN_BACKOFF_MS)
     found = failing_selfplay(cluster.state, CONFIG)
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
@@ -73,7 +73,7 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     assert integers_in(found.outlook(cluster.now_ms)) == [3], "no waiting time is given"
 
 
-def test_games_a_changed_setting_and_a_retry_end_it() -> None:
+def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
     cluster = hopeless().after(MINUTE)
     cluster.do(item("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
     assert failing_selfplay(cluster.state, CONFIG) is None

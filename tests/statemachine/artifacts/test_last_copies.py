@@ -38,7 +38,7 @@ def alert(cluster: Cluster, kind: str) -> Alarm | None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_only_undoubted_copies_on_holders_that_remain_protect_a_file(seed):
+def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
     rng = random.Random(seed)
     cluster = given(
         RaiseFeatureLevel(4),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringrift_cluster.diagnostics.why import Reasons
 from statemachine import queries
 from statemachine.alarms.current import alarms
-from statemachine.artifacts.registry import file_of, manifests
+from statemachine.artifacts.registry import manifest_file, manifests
 from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import JoinPeer
@@ -63,10 +63,10 @@ def test_a_manifest_is_read_in_pages_by_name():
 def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
     cluster = given(item("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
-    assert file_of(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
+    assert manifest_file(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
     cluster.do(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
-    assert file_of(cluster.state.artifacts[X], "a").doubted
-    brought = file_of(cluster.state.artifacts[Y], "a")
+    assert manifest_file(cluster.state.artifacts[X], "a").doubted
+    brought = manifest_file(cluster.state.artifacts[Y], "a")
     assert (brought.path, brought.board, brought.players, brought.game_count) == (Y, "", 0, 0)
 
 
@@ -76,14 +76,14 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     cluster.do(AddHolder(M, "a"))
     cluster.do(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
     assert alarms(cluster.state) == ()
-    ready = Reasons(cluster.state).of_item(cluster.state.work["w1"])
+    ready = Reasons(cluster.state).explain_item(cluster.state.work["w1"])
     assert "input_unserved" not in [reason.code for reason in ready.reasons]
     cluster.after(200_000, beating=("b",))
     (lost,) = alarms(cluster.state)
     assert (lost.kind, lost.count) == ("unserved_champion", 1)
     assert mentions(lost.sentence, M[:12], CONFIG)
     assert "rollback" not in lost.sentence, "there is no earlier champion"
-    why = Reasons(cluster.state).of_item(cluster.state.work["w1"])
+    why = Reasons(cluster.state).explain_item(cluster.state.work["w1"])
     assert why.reasons[0].code == "input_unserved"
     assert M[:12] in why.sentence
     cluster.do(DropHolder(M, "a"))

@@ -66,7 +66,7 @@ def test_a_counted_attempt_registers_its_files_with_where_they_came_from():
     )
 
 
-def test_a_model_that_is_brought_is_a_candidate_of_its_config():
+def test_an_uploaded_model_is_a_candidate_of_its_config():
     cluster = given(*trained("first"))
     brought = RegisterArtifact(X, 500, "model", CONFIG, "a")
     assert cluster.do(brought) is True
@@ -77,7 +77,7 @@ def test_a_model_that_is_brought_is_a_candidate_of_its_config():
     assert cluster.state.artifacts[X].holders == ("a", "b")
 
 
-def test_a_model_that_is_brought_names_the_one_config_it_plays():
+def test_an_uploaded_model_must_specify_exactly_one_config():
     cluster = given(RegisterArtifact(X, 500, "model", CONFIG, "a"))
     cluster.refuses(RegisterArtifact(digest_of("y"), 500, "model", "", "a"), Code.INVALID, digest_of("y")[:12])
     cluster.refuses(RegisterArtifact(X, 500, "model", "hex8_3p", "a"), Code.CONFLICT, "hex8_3p", CONFIG)
@@ -216,7 +216,7 @@ def test_of_two_nodes_that_release_the_last_two_copies_at_once_the_log_keeps_one
     assert cluster.state.artifacts[X].holders == ("a",)
 
 
-def test_a_copy_on_a_dead_a_drained_or_a_doubted_node_is_none_to_rely_on():
+def test_copies_on_dead_drained_or_unverified_holders_do_not_count():
     cluster = stored(("a", ""), ("b", ""))
     cluster.do(DoubtHolder(X, "b", "c"))
     cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
@@ -255,7 +255,7 @@ def test_a_copy_in_an_object_store_allows_a_release_and_counts_as_a_lasting_one(
     assert cluster.state.artifacts[X].holders == ("store:bucket",)
 
 
-def test_a_doubt_is_noted_once_and_ends_when_the_holder_has_read_its_copy_again():
+def test_a_copy_is_marked_unverified_once_until_it_is_checked_again():
     cluster = given(registered("a"), registered("b"))
     assert cluster.do(DoubtHolder(X, "a", "c")) is True
     assert cluster.do(DoubtHolder(X, "a", "d")) is False
@@ -268,7 +268,7 @@ def test_a_doubt_is_noted_once_and_ends_when_the_holder_has_read_its_copy_again(
     assert (cluster.state.artifacts[X].holders, cluster.state.artifacts[X].doubted) == (("a",), ())
 
 
-def test_all_nodes_see_that_a_look_at_the_files_was_asked_for():
+def test_all_nodes_see_a_file_scan_request():
     cluster = given()
     assert [cluster.do(RequestSync("after the move")) for _ in range(2)] == [1, 2]
     assert cluster.state.cluster.syncs == 2

@@ -49,14 +49,14 @@ def test_files_are_spread_over_the_storage_nodes_and_stay_where_they_are_when_an
     assert all(after[digest] == "s4" for digest in moved)
 
 
-def test_without_storage_nodes_the_voters_are_those():
+def test_voters_store_copies_when_there_are_no_storage_nodes():
     cluster = given(node("w"), replace(node("v"), role="voter"), file(X, "w"))
     assert planned(cluster) == [(X, "v")]
     cluster.do(node("s", labels=("storage",)))
     assert planned(cluster) == [(X, "s")]
 
 
-def test_a_doubted_copy_counts_for_nothing_and_is_the_last_that_is_asked():
+def test_an_unverified_copy_does_not_count_and_is_the_last_source():
     cluster = fleet("s1", "s2")
     cluster.do(file(X, "s1"), AddHolder(X, "w"))
     assert planned(cluster) == []

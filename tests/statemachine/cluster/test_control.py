@@ -73,7 +73,7 @@ def test_a_stamp_of_an_older_term_or_an_older_moment_moves_nothing():
 # --- switches ---------------------------------------------------------------------------------------
 
 
-def test_a_pause_is_told_once_and_keeps_its_reason_until_it_ends():
+def test_a_pause_emits_one_event_and_keeps_its_reason():
     cluster = given(PauseCluster(True, "moving racks"), PauseCluster(True, "again"))
     assert (cluster.state.cluster.paused, cluster.state.cluster.pause_reason) == (True, "moving racks")
     cluster.do(PauseCluster(False, "done"), PauseCluster(False))
@@ -122,7 +122,7 @@ def voter(name: str, log: str = "") -> VoterInfo:
     return VoterInfo(name, f"{name}:8771", f"http://{name}:8770", log)
 
 
-def test_who_votes_is_kept_with_the_entry_that_said_so():
+def test_voters_are_stored_with_the_entry_that_set_them():
     cluster = given()
     assert cluster.state.voters.voters == ()
     index = cluster.do(ConfigureVoters((voter("a", "l1"), voter("b")), "r1"))
@@ -130,7 +130,7 @@ def test_who_votes_is_kept_with_the_entry_that_said_so():
     assert (cluster.state.voters.request, cluster.state.voters.voters) == ("r1", (voter("a", "l1"), voter("b")))
 
 
-def test_voters_that_come_go_or_get_another_log_are_told():
+def test_added_removed_and_reinitialized_voters_emit_events():
     cluster = given(ConfigureVoters((voter("a", "l1"), voter("b"))))
     cluster.do(ConfigureVoters((voter("a", "l1"), voter("b", "l2"))))
     assert cluster.events() == ["VoterAdded", "VoterAdded"]
@@ -186,7 +186,7 @@ def test_two_operators_do_not_overwrite_each_other_unseen():
         ("timing", "", "timing"),
     ],
 )
-def test_a_bad_value_is_refused_at_the_door_with_the_settings_name(name, value, word):
+def test_an_invalid_value_is_rejected_with_the_setting_name(name, value, word):
     given().refuses(ChangeSetting(name, value), Code.INVALID, word)
 
 
@@ -226,7 +226,7 @@ def test_keyed_settings_are_found_by_their_key():
     assert state.template("run") is None
 
 
-def test_hosts_are_found_by_the_node_that_speaks_for_them():
+def test_ssh_hosts_are_looked_up_by_their_gateway():
     near, far = (st.Host(gateway=name, address="10.0.0.1", user="u") for name in ("a", "b"))
     state = given(setting("host/y", near), setting("host/x", near), setting("host/z", far), game_config("a")).state
     assert list(state.hosts_of("a")) == ["x", "y"]
@@ -327,7 +327,7 @@ def test_the_memory_for_requests_is_bounded():
     assert cluster.do(once(CancelWork("w1"))) == "cancelled"
 
 
-def test_a_result_and_its_memory_are_one_step_even_within_one_entry():
+def test_a_result_and_its_request_id_are_stored_atomically():
     cluster = Cluster()
     results = cluster.apply(once(claimable("w1")), once(claimable("w1")), once(claimable("w2")))
     assert isinstance(results[0], Done)

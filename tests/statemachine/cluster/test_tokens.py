@@ -52,7 +52,7 @@ def test_the_same_token_again_is_no_second_one_and_another_under_its_name_is_ref
         (token("n", Scope.ADMIN, uses=1), ("'n'", "join")),
     ],
 )
-def test_a_token_that_means_nothing_is_refused(command: CreateToken, words: tuple[str, ...]):
+def test_an_invalid_token_definition_is_rejected(command: CreateToken, words: tuple[str, ...]):
     given().refuses(command, Code.INVALID, *words)
 
 
@@ -85,7 +85,7 @@ def test_a_token_expires_by_the_clock_and_is_forgotten_after_the_retention():
     assert list(cluster.state.tokens) == [t.name for t in cluster.state.index.tokens.values()] == ["for-ever"]
 
 
-def test_a_join_token_buys_a_node_its_own_token_once():
+def test_a_join_token_is_exchanged_for_a_node_token_once():
     cluster = given(join_token(uses=1))
     assert cluster.do(RedeemToken("welcome", "gpu-1", SECRET)) == {"name": "node:gpu-1", "expires_at_ms": 0}
     row = cluster.state.index.tokens[SECRET]
@@ -159,16 +159,16 @@ def test_a_signed_command_under_a_request_id_is_noted_once():
     assert acts(cluster) == [("ops", {"act": "cluster.pause", "target": "True"})]
 
 
-def test_an_unsigned_command_is_nobodys_act():
+def test_an_unsigned_command_has_no_audit_event():
     assert acts(given(node("a"), DrainPeer("a", True), Signed("", claimable("w")))) == []
 
 
-def test_an_act_that_is_no_command_is_noted():
+def test_an_action_without_a_command_is_audited():
     cluster = given(RecordAct("ops", "shutdown", "a"))
     assert acts(cluster) == [("ops", {"act": "shutdown", "target": "a"})]
 
 
-def test_admin_is_everything_and_join_nothing_else():
+def test_admin_grants_every_scope_and_join_grants_no_other():
     assert GRANTS[Scope.ADMIN] == set(Scope)
     assert [scope for scope in Scope if Scope.READ in GRANTS[scope]] == ["read", "submit", "node", "admin"]
     assert [scope for scope in Scope if Scope.JOIN in GRANTS[scope]] == ["admin", "join"]

@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
-from statemachine.evaluation.abtests import difference, elo_of, sample_of_test
+from statemachine.evaluation.abtests import difference, first_player_sample, score_to_elo
 from statemachine.evaluation.elo import expected_score
 from statemachine.evaluation.meetings import Record
 from statemachine.evaluation.progress import next_meetings, read
-from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.evaluation.samples import Sample, build_sample
 from statemachine.schema.plans import Forfeit
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.messages import mentions
@@ -26,22 +26,22 @@ def groups(elo: float, number: int, rng: Random) -> Sample:
     for _ in range(number):
         bins[sum(2 * (rng.random() < expected_score(elo)) for _ in range(2))] += 1
     won = bins[2] + 2 * bins[4]
-    return sample_of((Tally(1, 1, won, 2 * number - won, 0),), bins)
+    return build_sample((Tally(1, 1, won, 2 * number - won, 0),), bins)
 
 
-def test_elo_and_score_are_two_names_of_one_thing():
+def test_elo_and_score_convert_into_each_other():
     for seats in (((1 / 2, 1),), ((1 / 3, 5), (2 / 3, 5)), ((3 / 4, 1),)):
         sample = Sample(seats=seats)
         for elo in (-400, -20, 0, 35, 700):
-            assert isclose(elo_of(sample.expected(elo), sample), elo, abs_tol=0.01)
-    assert elo_of(1.0, Sample()) == pytest.approx(2_000)
+            assert isclose(score_to_elo(sample.expected(elo), sample), elo, abs_tol=0.01)
+    assert score_to_elo(1.0, Sample()) == pytest.approx(2_000)
 
 
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
     "elo", [pytest.param(0, marks=pytest.mark.long("fuzz")), pytest.param(100, marks=pytest.mark.long("fuzz")), 400]
 )
-def test_the_true_difference_is_within_the_interval_as_often_as_said(elo: int):
+def test_the_confidence_interval_has_its_stated_coverage(elo: int):
     rng = Random(elo)
     found = [difference(groups(elo, 50, rng), 0.05) for _ in range(1_000)]
     assert sum(one.low <= elo <= one.high for one in found) / 1_000 > 0.93
@@ -57,7 +57,7 @@ def test_results_count_from_the_side_of_the_first_player_with_and_without_groups
     sums = {}
 
     def counts(*players: str) -> list[int]:
-        sample = sample_of_test(Record(plan(Format.FIXED, players), sums), "test")
+        sample = first_player_sample(Record(plan(Format.FIXED, players), sums), "test")
         return [number for _, number in sample.scores]
 
     assert counts("z", "a") == [0, 0]

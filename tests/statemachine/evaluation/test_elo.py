@@ -28,13 +28,13 @@ from statemachine.evaluation.elo import (
     VIRTUAL_DRAWS,
     ConfigResults,
     champion_among,
+    config_results,
     expected_score,
-    impartial,
     models_among,
-    most_telling,
+    most_informative_pair,
     rankings,
-    table_of,
     target_reached,
+    without_promoting_games,
 )
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
@@ -82,7 +82,7 @@ def test_a_clean_sheet_stays_finite_even_after_a_million_million_games(games):
     assert all(math.isfinite(r.elo) and math.isfinite(r.stderr) for r in rows)
 
 
-def test_those_who_never_met_a_pinned_baseline_are_centred_and_say_that_they_float():
+def test_players_without_a_pinned_baseline_are_centred_and_flagged():
     rows = rankings(table(("a", "b", 3, 1, 0), ("b", "c", 3, 1, 0)))
     assert sum(r.elo for r in rows) / 3 == pytest.approx(UNANCHORED_ELO)
     assert not any(r.anchored for r in rows)
@@ -202,7 +202,7 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
         RecordMatch("m3", CONFIG, pairs("random", "b", losses=9)),
     ]
     tables = [
-        rankings(table_of(given(*(matches[n] for n in order)).state, CONFIG))
+        rankings(config_results(given(*(matches[n] for n in order)).state, CONFIG))
         for order in ((0, 1, 2), (2, 1, 0), (1, 2, 0))
     ]
     for other in tables[1:]:
@@ -213,17 +213,17 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
 
 def test_a_voided_match_is_gone_from_the_ratings():
     cluster = given(RecordMatch("m1", CONFIG, pairs("a", "random", wins=5)))
-    before = rankings(table_of(cluster.state, CONFIG))
+    before = rankings(config_results(cluster.state, CONFIG))
     cluster.do(RecordMatch("m2", CONFIG, pairs("a", "random", losses=90)), VoidMatch("m2", "broken"))
-    assert rankings(table_of(cluster.state, CONFIG)) == before
+    assert rankings(config_results(cluster.state, CONFIG)) == before
     cluster.do(VoidMatch("m1", "broken too"))
-    assert rankings(table_of(cluster.state, CONFIG)) == []
+    assert rankings(config_results(cluster.state, CONFIG)) == []
 
 
 def test_a_table_holds_one_config_and_knows_its_models():
     cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
     cluster.do(RecordMatch("m2", "hex8_3p", pairs("a", "b", wins=5)))
-    best, worst = rankings(table_of(cluster.state, CONFIG))
+    best, worst = rankings(config_results(cluster.state, CONFIG))
     assert (best.participant, best.generation, best.status) == (participant("m"), 1, "candidate")
     assert (worst.participant, worst.model, worst.generation, worst.status) == ("random", "", -1, "baseline")
 
@@ -358,7 +358,7 @@ def promoted_by_test(fresh: int) -> Cluster:
 
 
 def test_a_promoted_model_is_rated_by_games_that_did_not_promote_it_once_it_has_enough():
-    few, enough = (table_of(promoted_by_test(fresh).state, CONFIG) for fresh in (48, 50))
+    few, enough = (config_results(promoted_by_test(fresh).state, CONFIG) for fresh in (48, 50))
     assert rankings(few)[0].games == 200 + 96
     assert rankings(enough)[0].games == 100
     assert {round(row.elo) for row in rankings(enough)} == {1500}
@@ -368,16 +368,19 @@ def test_a_promoting_test_whose_match_was_voided_at_level_1_is_left_in_the_ratin
     cluster = promoted_by_test(60)
     (row,) = cluster.state.standings.values()
     tally = (Tally(1, 1, 60, 60, 0),)
-    assert impartial(replace(row, tally=tally), table_of(cluster.state, CONFIG).promoting).tally == tally
+    assert (
+        without_promoting_games(replace(row, tally=tally), config_results(cluster.state, CONFIG).promoting).tally
+        == tally
+    )
 
 
-def test_the_next_games_are_those_that_tell_most_about_all():
+def test_the_next_games_are_the_most_informative():
     ladder = ["random", *(f"{n:064x}@search" for n in range(4))]
     met = [(ladder[n], ladder[n + 1], 40, 160, 0) for n in range(4)]
-    assert most_telling(table(*met[:3]).standings, ladder, 40) == (ladder[3], ladder[4]), "one has not played"
+    assert most_informative_pair(table(*met[:3]).standings, ladder, 40) == (ladder[3], ladder[4]), "one has not played"
     uneven = table(*met[:1], (ladder[1], ladder[2], 2, 6, 0), *met[2:])
-    assert most_telling(uneven.standings, ladder, 40) == (ladder[1], ladder[2]), "all later ones hang on it"
-    assert most_telling(table(*met[1:]).standings, ladder[1:3], 40) == (ladder[1], ladder[2]), "none is pinned"
+    assert most_informative_pair(uneven.standings, ladder, 40) == (ladder[1], ladder[2]), "all later ones hang on it"
+    assert most_informative_pair(table(*met[1:]).standings, ladder[1:3], 40) == (ladder[1], ladder[2]), "none is pinned"
 
 
 @pytest.mark.many_cases
@@ -400,7 +403,7 @@ def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newes
             play(new, ladder[-1], 200)
             for _ in range(5):
                 rows = table(*((a, b, won, lost, 0) for (a, b), (won, lost) in sums.items())).standings
-                play(*(most_telling(rows, [*elo], 40) if chosen else (new, ladder[-1])), 40)
+                play(*(most_informative_pair(rows, [*elo], 40) if chosen else (new, ladder[-1])), 40)
         rows = rankings(table(*((a, b, won, lost, 0) for (a, b), (won, lost) in sums.items())))
         return sum(row.stderr for row in rows)
 
@@ -409,11 +412,11 @@ def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newes
 
 def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written():
     cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
-    table = table_of(cluster.state, CONFIG)
+    table = config_results(cluster.state, CONFIG)
     cluster.do(RecordMatch("m2", "hex8_2p", pairs("heuristic", "random", wins=5)))
-    assert table_of(cluster.state, CONFIG) is table
+    assert config_results(cluster.state, CONFIG) is table
     cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=1)))
-    assert [row.matches for row in table_of(cluster.state, CONFIG).standings] == [2]
+    assert [row.matches for row in config_results(cluster.state, CONFIG).standings] == [2]
 
 
 def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
@@ -432,7 +435,7 @@ def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     assert target_reached(cluster.state, CONFIG) == ""
 
 
-def test_a_model_is_ranked_as_it_plays_most():
+def test_a_model_is_ranked_by_its_most_played_mode():
     def row(participant, games, status="champion"):
         return Ranking(participant, 0.0, 0.0, games, 0, 0, games, anchored=False, status=status)
 

@@ -11,8 +11,8 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
-from statemachine.evaluation.gauntlets import watch_of
-from statemachine.models.registry import promoting_test
+from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.models.registry import promoting_gauntlet
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
 from statemachine.types import Evidence, MatchResult, Tally
@@ -261,7 +261,7 @@ def test_a_rejected_candidate_is_kept_with_the_score_that_rejected_it(level):
     why = f"it won 2, drew 0 and lost 18 of 20 games against {OLD[:12]}"
     assert new(cluster).evidence == replace(verdict("rejected", 20, 10).evidence, note=why)
     assert (event.detail["reason"], event.detail["games"]) == (why, "20")
-    assert promoting_test(cluster.state, new(cluster)) is None
+    assert promoting_gauntlet(cluster.state, new(cluster)) is None
 
 
 def test_a_test_against_somebody_else_than_the_champion_rejects_nobody():
@@ -305,10 +305,10 @@ def test_a_champion_that_a_test_promoted_is_watched_under_a_name_of_its_own():
     cluster.do(verdict("accepted", 20, 10))
     evidence = Evidence("gauntlet", "g", 20)
     cluster.do(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
-    assert watch_of(cluster.state, new(cluster)) == (
+    assert regression_check_for(cluster.state, new(cluster)) == (
         f"watch-{CONFIG}-g2-{digest_of('new')[:8]}-{digest_of('old')[:8]}",
         OLD,
     )
-    assert watch_of(cluster.state, cluster.state.models[digest_of("old")]) is None
+    assert regression_check_for(cluster.state, cluster.state.models[digest_of("old")]) is None
     cluster.do(*trained("fresh"))
-    assert watch_of(cluster.state, cluster.state.models[digest_of("fresh")]) is None
+    assert regression_check_for(cluster.state, cluster.state.models[digest_of("fresh")]) is None

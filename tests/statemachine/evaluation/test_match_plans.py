@@ -11,7 +11,7 @@ from statemachine.commands.matches import VoidMatch
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.plans import MAX_FORFEITS
-from statemachine.evaluation.progress import read, results_of
+from statemachine.evaluation.progress import plan_results, read
 from statemachine.schema.matches import InPlan
 from statemachine.types import Format, MatchResult, Tally
 from tests.statemachine.invariants import check_indexes
@@ -71,7 +71,7 @@ def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
     cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
     (match,) = cluster.state.matches.values()
     assert (match.counted, match.gauntlet) == (InPlan("cup", "1.1"), "")
-    assert [*results_of(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
+    assert [*plan_results(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
     assert len(cluster.state.standings) == 1
     check_indexes(cluster.state)
 
@@ -79,7 +79,7 @@ def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
 def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
     cluster = played(cup(), "e1", "", pairs(B, "random", wins=2))
     assert [m.counted for m in cluster.state.matches.values()] == [UNSET]
-    assert results_of(cluster.state, "cup") == {}
+    assert plan_results(cluster.state, "cup") == {}
 
 
 def test_a_result_that_does_not_fit_the_plan_is_refused():
@@ -96,7 +96,7 @@ def test_games_from_outside_count_once():
     found = RecordMeeting("m1", "cup", "1.1", pairs("random", B, wins=2), "arena")
     assert cluster.do(found) == {"match": "m1"}
     assert cluster.do(found) == {"match": "m1", "repeat": True}
-    (row,) = results_of(cluster.state, "cup").values()
+    (row,) = plan_results(cluster.state, "cup").values()
     assert sum(t.games for t in row.tally) == 4
 
 
@@ -109,7 +109,7 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
         VoidMatch("m1", "broken engine"),
     )
     check_indexes(cluster.state)
-    (row, _) = results_of(cluster.state, "cup").values()
+    (row, _) = plan_results(cluster.state, "cup").values()
     assert (row.matches, row.histogram) == (1, ())
     cluster.do(VoidMatch("m2", "broken engine"), VoidMatch("m3", "broken engine"))
     assert cluster.state.index.meetings == {}
@@ -122,7 +122,7 @@ def test_a_match_that_is_over_stays_as_it_is():
     cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
     cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1")
     played(cluster, "late", "1.1", pairs("random", B, wins=9))
-    (row,) = results_of(cluster.state, "cup").values()
+    (row,) = plan_results(cluster.state, "cup").values()
     assert row.matches == 1
     assert [m.counted for m in cluster.state.matches.values()] == [InPlan("cup", "1.1"), UNSET]
 
@@ -158,7 +158,7 @@ def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
     cluster = cup()
     cluster.do(EndPlan("cup", "cancelled", "not needed"))
     played(cluster, "e1", "1.1", pairs(B, "random", wins=2))
-    assert results_of(cluster.state, "cup") == {}
+    assert plan_results(cluster.state, "cup") == {}
     assert len(cluster.state.standings) == 1
 
 
@@ -167,6 +167,6 @@ def test_a_plan_is_the_same_after_a_snapshot():
     twin = cluster.restored()
     for one in (cluster, twin):
         played(one, "e2", "2.1", pairs(A, "random", wins=1, losses=1))
-    readings = [read(one.state.plans["cup"], results_of(one.state, "cup")) for one in (cluster, twin)]
+    readings = [read(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]
     assert readings[0] == readings[1]
     assert readings[0].meetings[0].over

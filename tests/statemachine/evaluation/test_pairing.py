@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from statemachine.evaluation.pairing import renewed
+from statemachine.evaluation.pairing import minimize_rematches
 
 PLAYERS = tuple("abcdefghij")
 
@@ -30,19 +30,19 @@ def test_as_few_as_possible_meet_again_and_everybody_plays_once(half: int, bits:
         rests = ((b, tuple(one for one in others if one != b)) for b in others)
         return min((met(a, b) + fewest(rest) for b, rest in rests), default=0)
 
-    pairs = renewed([*zip(players[::2], players[1::2], strict=True)], met)
+    pairs = minimize_rematches([*zip(players[::2], players[1::2], strict=True)], met)
     assert sorted(player for pair in pairs for player in pair) == [*players]
     assert sum(met(a, b) for a, b in pairs) == fewest(players)
 
 
-def test_who_has_a_new_opponent_keeps_it_where_nobody_else_needs_one() -> None:
+def test_a_new_pairing_is_kept_unless_another_player_needs_it() -> None:
     def met(a: str, b: str) -> bool:
         return {a, b} in ({"a", "b"}, {"a"}, {"b"}, {"c"}, {"d"}, {"e"}, {"f"})
 
-    pairs = renewed([("a", "b"), ("c", "d"), ("e", "f")], met)
+    pairs = minimize_rematches([("a", "b"), ("c", "d"), ("e", "f")], met)
     assert len({("c", "d"), ("e", "f")} & set(pairs)) == 1
 
 
 def test_those_who_have_all_met_keep_their_opponents() -> None:
     pairs = [("a", "b"), ("c", "d")]
-    assert sorted(map(sorted, renewed(pairs, lambda a, b: True))) == [["a", "b"], ["c", "d"]]
+    assert sorted(map(sorted, minimize_rematches(pairs, lambda a, b: True))) == [["a", "b"], ["c", "d"]]

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.evaluation.samples import sample_of
+from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import evaluate
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.tallies import sum_tallies
@@ -53,6 +53,6 @@ def test_an_equal_candidate_seldom_passes_and_a_much_stronger_one_nearly_always(
 
 def test_games_count_one_by_one_when_a_report_without_groups_is_among_them():
     tally = (Tally(1, 1, 6, 2, 2),)
-    assert sample_of(tally, (0, 0, 1, 2, 2)).scores == ((0, 0), (0.25, 0), (0.5, 1), (0.75, 2), (1, 2))
+    assert build_sample(tally, (0, 0, 1, 2, 2)).scores == ((0, 0), (0.25, 0), (0.5, 1), (0.75, 2), (1, 2))
     more = sum_tallies(tally, (Tally(1, 1, 3, 1, 0),), 1)
-    assert sample_of(more, (1, 0, 4, 2, 2)).scores == ((0, 3), (0.5, 2), (1, 9))
+    assert build_sample(more, (1, 0, 4, 2, 2)).scores == ((0, 3), (0.5, 2), (1, 9))

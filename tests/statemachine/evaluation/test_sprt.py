@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.evaluation.samples import sample_of
+from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import MIN_VARIANCE, bounds, evaluate, llr
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.types import Tally
@@ -29,7 +29,7 @@ def gauntlet(histogram, spec=SPEC) -> Gauntlet:
 
 def ratio(histogram, elo0, elo1) -> float:
     """The log-likelihood ratio of groups of two-player games."""
-    return llr(sample_of(gauntlet(histogram).tally, histogram), elo0, elo1)
+    return llr(build_sample(gauntlet(histogram).tally, histogram), elo0, elo1)
 
 
 def test_a_winner_has_a_positive_ratio_and_a_loser_a_negative_one():
@@ -70,7 +70,7 @@ def test_nothing_played_says_nothing(histogram):
     assert ratio(histogram, 0, 70) == 0.0
 
 
-def test_a_run_of_equal_groups_has_a_least_variance_and_not_none():
+def test_identical_groups_use_a_minimum_variance():
     s1 = 1 / (1 + 10 ** (-70 / 400))
     assert ratio((0, 0, 50, 0, 0), 0, 70) == pytest.approx(50 * (s1 - 0.5) * (0.5 - s1) / (2 * MIN_VARIANCE), rel=1e-3)
     assert math.isfinite(ratio((0, 0, 0, 0, 500), 0, 70))
@@ -95,9 +95,9 @@ def test_nothing_played_is_an_open_test():
 
 def test_results_are_compared_with_what_an_equal_side_took():
     test = gauntlet((40, 20, 40))
-    equal = sample_of(test.tally, test.histogram)
+    equal = build_sample(test.tally, test.histogram)
     assert abs(evaluate(test, equal).llr) < abs(evaluate(test).llr), "what was measured is uncertain"
-    weaker = sample_of(gauntlet((80, 10, 10)).tally, (80, 10, 10))
+    weaker = build_sample(gauntlet((80, 10, 10)).tally, (80, 10, 10))
     assert evaluate(test, weaker).llr > evaluate(test, equal).llr
 
 
@@ -146,7 +146,7 @@ def test_the_error_rates_are_about_those_that_were_asked_for(elo, wrong):
 
 
 @pytest.mark.parametrize(("games", "accepted", "rejected"), [(20, 16, 4), (50, 35, 20), (100, 62, 47)])
-def test_what_a_test_of_few_games_can_tell_is_what_its_description_says(games, accepted, rejected):
+def test_the_power_of_a_short_sprt_matches_its_description(games, accepted, rejected):
     """Uses pairs of independent games without draws and the default bounds (see the gauntlet modes)."""
     spec = msgspec.structs.replace(SPEC, floor_games=games, cap_games=games)
 

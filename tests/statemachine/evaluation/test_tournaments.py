@@ -97,7 +97,7 @@ def test_two_hundred_and_fifty_six_players_are_read_quickly(form: Format):
 
 
 @pytest.mark.many_cases
-def test_the_true_distance_from_the_mean_is_within_the_interval_as_often_as_said():
+def test_the_confidence_interval_has_its_stated_coverage():
     rng = Random(7)
     held = []
     for _ in range(60):
@@ -161,7 +161,7 @@ def test_a_round_that_was_drawn_with_old_opponents_and_has_begun_is_played_to_it
         row = plan(Format.SWISS, 9, rounds=7)
         _, sums = play_out(plan(Format.SWISS, 9, rounds=6), by_chance(Random(seed)))
         with pytest.MonkeyPatch.context() as earlier:
-            earlier.setattr(rounds, "renewed", lambda pairs, met: pairs)
+            earlier.setattr(rounds, "minimize_rematches", lambda pairs, met: pairs)
             old = drawn(sums)
         if old != drawn(sums):
             break
@@ -198,7 +198,7 @@ def test_the_winner_of_the_lower_bracket_has_to_win_the_final_twice():
     assert reading.winner == "p000"
 
 
-def test_as_many_points_are_followed_by_more_games_and_in_the_end_the_first_one_goes_on():
+def test_a_tie_adds_games_and_finally_advances_the_first_player():
     row = plan(Format.SINGLE_ELIMINATION, 2, games=4)
     sums = {}
     count(sums, "1", result("p001", "p000", 1, 1, 2))

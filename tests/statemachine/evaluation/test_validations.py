@@ -1,6 +1,6 @@
 """Baseline checks of new models: which checks were played, and what a failure means."""
 
-from statemachine.alarms.failing import PAUSE_MS, again_at_ms
+from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation.validations import failed_validation, untested, validations
 from statemachine.types import Evidence
@@ -38,7 +38,7 @@ def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> Non
     play(cluster, failed)
     rows, following = validations(cluster.state, CONFIG, MODEL)
     assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
-    assert again_at_ms(rows) == rows[0].finished_at_ms + PAUSE_MS
+    assert next_retry_ms(rows) == rows[0].finished_at_ms + MIN_BACKOFF_MS
     (found,) = untested(cluster.state, CONFIG, 5)
     assert (found.digest, found.at_ms) == (MODEL, rows[0].finished_at_ms)
     assert "it broke" in found.reason

@@ -19,7 +19,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
-from statemachine.evaluation.elo import rankings, table_of
+from statemachine.evaluation.elo import config_results, rankings
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import ModelStatus
@@ -89,7 +89,7 @@ def names(files):
     return [file.name.removesuffix(".npz") for file in files]
 
 
-def test_a_branch_has_the_champion_the_games_and_the_settings_of_its_parent_but_for_what_it_names():
+def test_a_branch_inherits_everything_that_it_does_not_override():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), *played("after"), *played("own", key=SLOW))
     state = cluster.state
@@ -101,7 +101,7 @@ def test_a_branch_has_the_champion_the_games_and_the_settings_of_its_parent_but_
     assert (state.totals[SLOW].games, state.totals[SLOW].games_behind) == (10, 20)
 
 
-def test_what_it_does_not_name_changes_with_its_parent_also_after_a_restart_of_the_node():
+def test_inherited_settings_follow_the_parent_even_after_a_restart():
     cluster = learning()
     cluster.do(
         StartBranches((spec(),)), setting(f"config/{CONFIG}", config(weight=33, gate=Gate(Stage(TEMPLATE), elo1=50)))
@@ -112,7 +112,7 @@ def test_what_it_does_not_name_changes_with_its_parent_also_after_a_restart_of_t
         assert state.config(SLOW).training.stage.params["learning_rate"] == "3e-4"
 
 
-def test_what_it_names_wins_over_what_follows_from_the_number_of_games():
+def test_branch_overrides_take_precedence_over_the_schedule():
     stage = Stage(TEMPLATE, params={"learning_rate": "0.001"})
     rules = Training(stage, steps_per_thousand_games=50, params_by_games={0: {"learning_rate": "0.1", "decay": "1"}})
     cluster = learning(training=rules)
@@ -131,8 +131,8 @@ def test_a_step_is_entered_by_its_name():
 
 
 def test_a_change_below_the_first_model_makes_other_nets():
-    assert branch_settings.makes_other_models(["weight", "initial.params.channels"])
-    assert not branch_settings.makes_other_models([RATE])
+    assert branch_settings.changes_architecture(["weight", "initial.params.channels"])
+    assert not branch_settings.changes_architecture([RATE])
 
 
 def test_a_branch_does_nothing_while_its_changes_do_not_fit_its_parent():
@@ -150,10 +150,10 @@ def test_its_models_are_rated_together_with_those_of_its_parent():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), *promoted("second", "first", SLOW))
     cluster.do(RecordMatch("m", SLOW, pairs(participant("second"), participant("first"), wins=20, losses=10)))
-    table = table_of(cluster.state, SLOW)
-    assert table.standings == table_of(cluster.state, CONFIG).standings
+    table = config_results(cluster.state, SLOW)
+    assert table.standings == config_results(cluster.state, CONFIG).standings
     assert [row.participant for row in rankings(table)] == [participant("second")]
-    assert [row.participant for row in rankings(table_of(cluster.state, CONFIG))] == [participant("first")]
+    assert [row.participant for row in rankings(config_results(cluster.state, CONFIG))] == [participant("first")]
     everyone = rankings(msgspec.structs.replace(table, config=""))
     assert [row.participant for row in everyone] == [participant("second"), participant("first")]
 
@@ -170,7 +170,7 @@ def test_a_promotion_in_one_leaves_the_champion_of_the_other():
         assert state.models[digest_of("first")].status is ModelStatus.FORMER
 
 
-def test_one_that_starts_anew_has_the_games_and_no_champion():
+def test_a_from_scratch_branch_has_the_games_but_no_champion():
     cluster = learning()
     cluster.do(StartBranches((spec(changes={"initial.params.channels": '"96"'}, anew=True),)))
     assert queries.champion(cluster.state, SLOW) == ""
@@ -231,7 +231,7 @@ def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_b
     assert queries.champion(cluster.state, CONFIG) == digest_of("second")
 
 
-def test_one_that_ran_runs_again_when_its_parent_gives_it_back_and_has_no_end_and_no_reason_for_it():
+def test_undoing_a_take_over_resumes_a_branch_that_was_running():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"))
     assert cluster.state.branches[SLOW].finished_at_ms
@@ -299,7 +299,7 @@ def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others()
         (spec(f"{CONFIG}.taken"), f"{CONFIG}.taken"),
     ],
 )
-def test_a_branch_that_cannot_be_is_refused_with_the_reason_and_none_of_its_group_starts(wrong, said):
+def test_an_invalid_branch_is_rejected_and_none_of_its_group_starts(wrong, said):
     cluster = learning()
     cluster.do(setting(f"config/{CONFIG}.taken", config()))
     cluster.refuses(StartBranches((spec(), wrong)), Code.INVALID, said)
@@ -326,7 +326,7 @@ def test_without_a_champion_only_a_branch_that_starts_anew_can_begin():
     assert cluster.state.branches[SLOW].model == ""
 
 
-def test_one_that_is_over_can_still_be_taken_over_and_what_is_alike_stays_as_it_is():
+def test_a_finished_branch_can_be_taken_over_and_equal_values_stay():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), EndBranch(SLOW, "completed", "its time is used"))
     rate = Training(Stage(TEMPLATE, params={"learning_rate": "3e-4"}))

@@ -14,7 +14,7 @@ from statemachine.errors import Code
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
-from statemachine.work.window import learnt_from, window
+from statemachine.work.window import totals_with_shared_games, window
 from tests.statemachine.experiments.test_branches import RATE, learning, names, played, promoted, spec
 from tests.support.state_machine import CONFIG, Cluster, bound, digest_of, failed, item, participant, started, trained
 
@@ -47,33 +47,33 @@ def test_a_member_learns_from_the_games_of_all_and_counts_them():
     cluster = population()
     cluster.do(*played("x", key=WEAK), *played("y", 30, key=STRONG), *played("parents"))
     assert names(window(cluster.state, WEAK, 1_000)) == ["before", "x", "y"]
-    assert [learnt_from(cluster.state, key).games_behind for key in (WEAK, STRONG, THIRD, CONFIG)] == [
+    assert [totals_with_shared_games(cluster.state, key).games_behind for key in (WEAK, STRONG, THIRD, CONFIG)] == [
         50,
         50,
         50,
         20,
     ]
-    assert learnt_from(cluster.state, "chess") is None
+    assert totals_with_shared_games(cluster.state, "chess") is None
 
 
 def test_members_share_the_new_games_where_trainings_take_most_of_the_machines():
     cluster = population()
     cluster.do(*played("x", 60, key=WEAK))
-    assert learnt_from(cluster.state, STRONG).new_games == 70, "10 are those of the parent"
+    assert totals_with_shared_games(cluster.state, STRONG).new_games == 70, "10 are those of the parent"
     cluster.do(item("t", "training", WEAK), bound("t", "a"), started("t"))
     cluster.after(8_000, beating=("a",))
     cluster.do(failed("t"))
-    found = learnt_from(cluster.state, STRONG)
+    found = totals_with_shared_games(cluster.state, STRONG)
     assert (found.new_games, found.games_behind) == (70 // 3, 70)
     cluster.do(EndBranch(THIRD, "cancelled", "test"))
-    assert learnt_from(cluster.state, STRONG).new_games == 70 // 2
+    assert totals_with_shared_games(cluster.state, STRONG).new_games == 70 // 2
 
 
 def test_jobs_that_run_count_as_machine_time_of_their_member():
     cluster = population()
     cluster.do(item("w", config=WEAK), bound("w", "a"), started("w"), item("o"), bound("o", "a"), started("o"))
     cluster.after(8_000, beating=("a",))
-    spent = spending.until_now(cluster.state, [WEAK, STRONG, "chess"])
+    spent = spending.current_spending(cluster.state, [WEAK, STRONG, "chess"])
     begun = cluster.state.branches[WEAK].start.machine_ms
     assert [spent[key].machine_ms - begun for key in (WEAK, STRONG)] == [8_000, 0]
     assert spent["chess"].machine_ms == 0
@@ -95,7 +95,7 @@ def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_lef
     assert queries.champion(cluster.state, STRONG) == digest_of("s")
 
 
-def test_one_that_failed_runs_again_and_goes_on_from_the_strongest():
+def test_a_failed_member_restarts_from_the_strongest_member():
     cluster = population()
     cluster.do(*promoted("s", "first", STRONG), EndBranch(WEAK, "failed", "no such rate"))
     cluster.after(5)
@@ -118,7 +118,7 @@ def test_a_round_counts_once_and_the_last_one_ends_the_population():
     assert cluster.state.populations[NAME].is_over
 
 
-def test_who_does_not_run_in_the_population_takes_no_part_in_a_round():
+def test_only_running_members_take_part_in_a_round():
     cluster = population()
     cluster.do(StartBranches((spec(),)), EndBranch(THIRD, "cancelled", "test"))
     cluster.refuses(restart(weakest=THIRD), Code.CONFLICT, THIRD)
@@ -144,7 +144,7 @@ def test_a_member_can_be_taken_over_like_any_branch():
         replace(MEMBERS[2], branch=STRONG),
     ],
 )
-def test_a_population_that_cannot_be_is_refused_and_no_member_starts(wrong: BranchSpec):
+def test_an_invalid_population_is_rejected_and_no_member_starts(wrong: BranchSpec):
     cluster = learning()
     cluster.refuses(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID)
     cluster.do(START)

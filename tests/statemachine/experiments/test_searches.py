@@ -6,7 +6,7 @@ import pytest
 
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.errors import Code
-from statemachine.experiments.searches import FAILED, evaluation_name, named
+from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
 from statemachine.types import Dimension
 from tests.support.state_machine import Cluster, bound, completed, given, item, node, pairs, template
 
@@ -60,7 +60,7 @@ def test_a_value_counts_once(cluster: Cluster):
     cluster.do(tell(1, "1"))
 
 
-def test_nothing_is_told_before_there_are_candidates():
+def test_values_cannot_be_reported_before_candidates_exist():
     given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "'s'")
 
 
@@ -145,4 +145,4 @@ def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: Cluster):
 
 
 def test_a_candidate_has_its_parameters_by_name() -> None:
-    assert named(search(), ("0.1", "a")) == {"rate": "0.1", "engine": "a"}
+    assert parameters_by_name(search(), ("0.1", "a")) == {"rate": "0.1", "engine": "a"}

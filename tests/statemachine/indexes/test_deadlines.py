@@ -15,7 +15,7 @@ from statemachine.settings import codec as settings_codec
 from tests.statemachine.test_snapshot import busy
 from tests.support.state_machine import bound, given, item, node, template
 
-SPANS = some.fixed_dictionaries({span: some.integers(1, 10**9) for span in deadlines.SPANS})
+SPANS = some.fixed_dictionaries({span: some.integers(1, 10**9) for span in deadlines.TABLE_BY_DURATION})
 ROWS = busy().state
 
 
@@ -27,7 +27,7 @@ def of(spans: dict[str, int]) -> tuple[st.Timing, st.Retention]:
 
 
 @everything(SPANS, SPANS)
-def test_a_row_of_another_table_is_due_no_earlier_under_other_spans(before: dict[str, int], after: dict[str, int]):
+def test_changed_timeouts_do_not_advance_deadlines_of_other_tables(before: dict[str, int], after: dict[str, int]):
     old, new = of(before), of(after)
     affected = {*deadlines.tables_due_earlier(old[0], new[0]), *deadlines.tables_due_earlier(old[1], new[1])}
     for table, due in deadlines.DUE_TIMES.items():
@@ -36,13 +36,13 @@ def test_a_row_of_another_table_is_due_no_earlier_under_other_spans(before: dict
                 assert due(row, *new) >= due(row, *old)
 
 
-@pytest.mark.parametrize("span", deadlines.SPANS)
+@pytest.mark.parametrize("span", deadlines.TABLE_BY_DURATION)
 def test_a_shorter_span_concerns_its_table(span: str):
     for kind in (st.Timing, st.Retention):
         if span in kind.__struct_fields__:
             usual = kind()
             shorter = replace(usual, **{span: getattr(usual, span) - 1})
-            assert deadlines.tables_due_earlier(usual, shorter) == [deadlines.SPANS[span]]
+            assert deadlines.tables_due_earlier(usual, shorter) == [deadlines.TABLE_BY_DURATION[span]]
             assert deadlines.tables_due_earlier(shorter, usual) == []
 
 

@@ -12,7 +12,7 @@ from statemachine.indexes.sorted_tuples import SortedTuples
 
 @pytest.mark.parametrize("split", [4, 1024])
 def test_it_is_a_sorted_set_whatever_is_added_and_discarded(monkeypatch, split):
-    monkeypatch.setattr(sorted_tuples, "_SPLIT", split)
+    monkeypatch.setattr(sorted_tuples, "_MAX_BLOCK_SIZE", split)
     rng = random.Random(7)
     kept: set[tuple[int, str]] = set()
     collection: SortedTuples[tuple[int, str]] = SortedTuples()
@@ -35,7 +35,7 @@ def test_it_is_a_sorted_set_whatever_is_added_and_discarded(monkeypatch, split):
     assert (list(collection), collection.first()) == ([], None)
 
 
-def test_discarding_from_nothing_or_before_everything_is_nothing():
+def test_discarding_from_an_empty_set_or_below_the_minimum_is_a_no_op():
     collection: SortedTuples[tuple[int]] = SortedTuples()
     collection.discard((1,))
     collection.add((5,))

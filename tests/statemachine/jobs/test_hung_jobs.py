@@ -59,7 +59,7 @@ def test_the_longest_silence_of_each_success_is_remembered_for_its_kind():
     assert cluster.state.paces[KIND].silences_ms == tuple(range(15_000, 30_000, 1_000))
 
 
-def test_a_run_without_any_progress_is_one_silence_and_one_that_nobody_saw_run_is_none():
+def test_a_run_without_progress_is_one_gap_and_an_unseen_run_is_ignored():
     cluster = fleet().when(item("w1"), bound("w1", "a"), started("w1")).after(30_000, beating=("a",))
     cluster.do(completed("w1"), item("w2"), bound("w2", "a"), completed("w2"))
     assert cluster.state.paces[KIND].silences_ms == (30_000,)

@@ -197,7 +197,7 @@ def test_an_evaluation_counts_its_games_and_its_match():
     assert (match.peer, match.config, match.gauntlet) == ("a", "square8_2p", "")
 
 
-def test_another_kind_of_work_counts_for_nothing_but_itself():
+def test_other_work_types_do_not_affect_pipeline_totals():
     cluster = one_job(work_type="export").when(started("w1"), completed("w1"))
     assert cluster.status("w1") == "completed"
     assert cluster.state.totals == {}
@@ -250,7 +250,7 @@ def test_failures_count_against_their_node_and_fade_with_time():
     assert cluster.state.peers["a"].failures == 2
 
 
-def test_a_stop_is_nobodys_fault():
+def test_a_stop_does_not_count_as_a_failure():
     cluster = one_job().when(started("w1"), failed("w1", "stopped", "the node shuts down"))
     assert cluster.state.jobs["w1.1"].actual is Actual.STOPPED
     assert cluster.state.peers["a"].failures == 0

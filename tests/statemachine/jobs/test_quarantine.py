@@ -53,7 +53,7 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
     assert cluster.events("PeerHeld") == ["a"]
     cluster.do(item("next"))
     cluster.refuses_placement(bound("next", "a"), "held", 3)
-    explained = Reasons(cluster.state).of_item(cluster.state.work["next"])
+    explained = Reasons(cluster.state).explain_item(cluster.state.work["next"])
     assert [(r.code, r.count) for r in explained.reasons] == [("held", 1)]
     cluster.refuses(ClaimWork("c1", "a"), Code.INELIGIBLE, cluster.state.peers["a"].held_reason)
     cluster.after(360_000, beating=("a",))
@@ -152,7 +152,7 @@ def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
         assert (cluster.state.peers["a"].flaps, cluster.events("PeerHeld")) == (1, [])
 
 
-def test_a_job_of_which_no_process_was_found_speaks_against_nobody():
+def test_a_job_without_a_process_does_not_count_against_its_node():
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), failed("w1", "lost"))
     assert (cluster.state.peers["a"].failures, cluster.state.work["w1"].attempts) == (0, 0)
     assert cluster.status("w1") == "pending"
@@ -205,7 +205,7 @@ def test_a_node_that_left_comes_back_by_joining():
     assert (row.status, row.left, row.flaps) == (PeerStatus.ALIVE, "", 0)
 
 
-def test_only_the_present_process_of_a_node_says_goodbye_for_it():
+def test_only_the_current_process_of_a_node_can_leave():
     cluster = given(node("a", incarnation=2))
     cluster.refuses(LeavePeer("a", 1), Code.STALE_INCARNATION, "'a'", "2", "1")
     cluster.refuses(LeavePeer("z", 1), Code.NOT_FOUND, "'z'")

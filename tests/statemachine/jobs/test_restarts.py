@@ -33,7 +33,7 @@ def told(cluster: Cluster, counts: dict[str, int], total: dict[str, int] | None 
     cluster.do(RecordHeartbeats((beat,)))
 
 
-def test_a_restart_is_noted_with_what_the_program_failed_of_and_burns_nothing() -> None:
+def test_a_restart_records_the_error_and_consumes_no_attempt() -> None:
     cluster = running()
     assert cluster.do(restarted()) == "run"
     job = cluster.job("w")
@@ -64,7 +64,7 @@ def test_a_program_that_failed_before_anybody_saw_it_run_has_started_all_the_sam
     assert cluster.state.work["w"].attempts == 1
 
 
-def test_what_the_failed_program_counted_is_gone_with_it_and_the_next_has_time_to_count() -> None:
+def test_a_restart_resets_progress_and_the_progress_timeout() -> None:
     cluster = running()
     told(cluster, {"games": 40}, {"games": 50})
     cluster.after(20_000, beating=("a",))
@@ -106,7 +106,7 @@ def test_the_clock_of_a_jobs_limit_goes_on_over_its_restarts() -> None:
 def test_why_says_how_often_it_was_started_again_and_what_it_failed_of() -> None:
     cluster = running()
     cluster.do(restarted(2))
-    why = Reasons(cluster.state).of_item(cluster.state.work["w"])
+    why = Reasons(cluster.state).explain_item(cluster.state.work["w"])
     assert mentions(why.sentence, 2, "cuda", "CUDA error: lost")
 
 
@@ -129,7 +129,7 @@ def test_a_job_without_a_restart_is_written_as_it_always_was() -> None:
         ('{"on": []}', "restart"),
     ],
 )
-def test_a_policy_that_means_nothing_is_refused_with_its_field(text: str, words: str) -> None:
+def test_an_invalid_restart_policy_is_rejected_with_its_field(text: str, words: str) -> None:
     with pytest.raises(ValueError, match="template/t") as refused:
         settings_codec.decode("template/t", f'{{"argv": ["x"], "restart": {text}}}')
     assert words in str(refused.value)

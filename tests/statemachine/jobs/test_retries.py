@@ -34,7 +34,7 @@ def test_a_failure_returns_the_item_with_a_backoff_that_doubles_up_to_its_cap():
     assert waits == [10_000, 20_000, 25_000, 25_000]
 
 
-def test_what_failed_together_does_not_come_back_together():
+def test_items_that_failed_together_retry_at_different_times():
     timing = Timing(backoff_ms=10_000, backoff_jitter_percent=20)
     cluster = given(node("a", slots=9), setting("timing", timing))
     waits = set()
@@ -130,7 +130,7 @@ def test_an_item_that_fails_on_three_nodes_is_poison_whatever_attempts_are_left(
     assert (cluster.status("w1"), cluster.state.work["w1"].error_class) == ("pending", "user")
 
 
-def test_an_item_that_is_given_back_for_ever_ends_some_day():
+def test_an_item_that_is_always_requeued_eventually_fails():
     cluster = given(item("w1", max_attempts=1))
     for n in range(20):
         assert cluster.status("w1") == "pending"

@@ -68,10 +68,10 @@ def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_ma
 def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
     cluster = fleet()
     cluster.do(setting("retention", Retention(work_ms=60_000)), *played("g", 10), *learns("m", "g"))
-    before = lineage.of_model(cluster.state, digest_of("m"))
+    before = lineage.model_lineage(cluster.state, digest_of("m"))
     cluster.after(120_000)
     assert not cluster.state.work
-    assert lineage.of_model(cluster.restored().state, digest_of("m")) == before
+    assert lineage.model_lineage(cluster.restored().state, digest_of("m")) == before
 
 
 def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_machine_time():
@@ -124,12 +124,12 @@ def test_programs_that_come_with_a_node_are_those_of_its_release():
     assert row.version == row.window.versions[0].name == "release 0.3.0"
 
 
-def test_a_cluster_below_the_level_writes_nothing_new_and_still_tells_what_its_rows_say():
+def test_an_older_level_stores_no_lineage_but_reports_existing_records():
     cluster = fleet(level=2)
     cluster.do(*played("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
     assert not cluster.state.derivations
     assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
-    assert lineage.of_model(cluster.state, digest_of("m")).window.games == 10
+    assert lineage.model_lineage(cluster.state, digest_of("m")).window.games == 10
 
 
 @pytest.mark.parametrize("again", [False, True])
@@ -140,5 +140,5 @@ def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_s
     if again:
         cluster.do(item("train-m", "training"), bound("train-m", "a"))
     cluster.do(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
-    assert lineage.of_model(cluster.state, digest_of("m")) is None
-    assert lineage.of_model(cluster.state, digest_of("brought")) is None
+    assert lineage.model_lineage(cluster.state, digest_of("m")) is None
+    assert lineage.model_lineage(cluster.state, digest_of("brought")) is None

@@ -123,7 +123,7 @@ def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
     ],
     ids=["games", "version", "template", "item"],
 )
-def test_what_is_not_there_any_more_is_named(lose, said):
+def test_missing_inputs_are_listed(lose, said):
     cluster = cluster_with()
     lose(cluster)
     cluster.refuses(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, said)

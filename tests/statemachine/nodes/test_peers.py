@@ -45,7 +45,7 @@ def test_the_load_of_a_machine_stays_until_it_tells_another():
     assert cluster.state.peers["a"].load == MachineLoad(40, 2**30)
 
 
-def test_what_a_node_says_of_its_programs_is_known_until_it_says_other_things_or_starts_anew():
+def test_program_reports_are_kept_until_replaced_or_the_node_restarts():
     def told(**programs):
         return RecordHeartbeats((Beat("a", 1, programs=programs),))
 
@@ -112,7 +112,7 @@ def test_heartbeats_keep_a_peer_alive_and_may_bring_new_facts():
     assert cluster.state.peers["a"].facts.cpu_slots == 9
 
 
-def test_heartbeats_of_strangers_and_of_replaced_processes_are_named_in_the_answer():
+def test_the_response_lists_heartbeats_of_unknown_or_replaced_nodes():
     cluster = given(node("a", incarnation=3), node("b"))
     answer = cluster.do(RecordHeartbeats((Beat("a", 2), Beat("b", 1), Beat("c", 1))))
     assert answer == {"a": "stale_incarnation", "c": "not_found"}

@@ -3,9 +3,9 @@
 import pytest
 
 from statemachine.alarms.current import alarms
-from statemachine.alarms.rented_machines import END_MS
+from statemachine.alarms.rented_machines import TERMINATION_TIMEOUT_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.nodes.rentals import may_be_ours, stem_of
+from statemachine.nodes.rentals import machine_name_prefix, may_be_ours
 from statemachine.settings import Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions
 from tests.support.state_machine import given, setting
@@ -16,26 +16,26 @@ CLUSTER = "5c0e1f7a99"
 @pytest.mark.parametrize(
     ("name", "ours"),
     [
-        (f"{stem_of(CLUSTER)}1f", True),
+        (f"{machine_name_prefix(CLUSTER)}1f", True),
         ("rented-1234abcd", True),  # The name format of release 0.2.0.
-        (f"{stem_of('0000000000')}1f", False),
+        (f"{machine_name_prefix('0000000000')}1f", False),
         ("gpu-7", False),
-        (f"{stem_of(CLUSTER)}1f; rm", False),
-        (f"{stem_of(CLUSTER)}{'1' * 64}", False),
+        (f"{machine_name_prefix(CLUSTER)}1f; rm", False),
+        (f"{machine_name_prefix(CLUSTER)}{'1' * 64}", False),
     ],
 )
 def test_a_name_tells_whose_machine_it_may_be(name: str, ours: bool) -> None:
     assert may_be_ours(name, CLUSTER) is ours
 
 
-def test_machines_that_nobody_knows_or_that_do_not_end_and_types_that_never_join_are_alarms() -> None:
+def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> None:
     ending = Machine(rented=Rented("l4", 35, 0, "it had no job"))
     kept = Rentals(
         {"rented-1": Rental("l4", 35, 0), "rented-2": Rental("l4", 35, 0, ending_ms=1)}, failures={"l4": 2, "h100": 1}
     )
     cluster = given(RaiseFeatureLevel(3), setting("machine/rented-2", ending), setting("rentals", kept))
     assert {alarm.kind for alarm in alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
-    cluster.after(END_MS + 1)
+    cluster.after(TERMINATION_TIMEOUT_MS + 1)
     found = {alarm.kind: alarm.sentence for alarm in alarms(cluster.state)}
     assert "rented-1" in found["unknown_machines"]
     assert mentions(found["machines_not_ended"], "rented-2", 60)

@@ -84,7 +84,7 @@ def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order(
     assert cluster.machine.chain == twin.machine.chain
 
 
-def test_what_is_taken_is_depended_on_and_has_a_name_of_its_own():
+def test_a_consumed_output_needs_a_dependency_and_a_unique_name():
     cluster = given(claimable("play"))
     cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "'play'")
     cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "'export'")

@@ -104,7 +104,7 @@ def test_a_checkpoint_goes_with_the_row_of_its_item() -> None:
     assert not cluster.state.artifacts
 
 
-def test_a_checkpoint_that_was_forgotten_by_an_operator_is_missed_by_nobody() -> None:
+def test_a_checkpoint_removed_by_an_operator_is_not_required() -> None:
     cluster = running(saved("w"))
     cluster.machine.state.artifacts.pop(ONE)
     assert cluster.do(completed("w"))["published"]

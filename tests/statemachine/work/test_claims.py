@@ -8,7 +8,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.errors import Code
 from statemachine.schema.jobs import Actual
 from statemachine.types import Input, JobProgress, Needs
-from statemachine.work.queue import HEARD_MS, HEARD_WORKERS, taken_by_workers
+from statemachine.work.queue import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_worker
 from tests.support.state_machine import claimable, claimed, completed, digest_of, failed, given, item, node, template
 
 
@@ -146,17 +146,17 @@ def test_a_worker_that_only_renews_keeps_its_job_and_has_started_it():
 def test_items_are_taken_by_workers_while_one_has_asked_for_them_lately():
     cluster = given(claimable("w1"))
     cluster.do(claimed("c1", "asks-for-all"), claimed("c2", "asks-for-games", work_types=("games",)))
-    assert taken_by_workers(cluster.state, "games", "hex8_2p")
-    assert taken_by_workers(cluster.state, "export", "hex8_2p")
+    assert has_active_worker(cluster.state, "games", "hex8_2p")
+    assert has_active_worker(cluster.state, "export", "hex8_2p")
     for _ in range(4):
         job = cluster.job("w1")
-        cluster.after(HEARD_MS // 3).do(RenewJobs((JobProgress(job.job, job.fence),)))
-    assert taken_by_workers(cluster.state, "export", "hex8_2p"), "one works on what it got"
+        cluster.after(WORKER_ACTIVE_MS // 3).do(RenewJobs((JobProgress(job.job, job.fence),)))
+    assert has_active_worker(cluster.state, "export", "hex8_2p"), "one works on what it got"
     cluster.do(completed("w1"))
-    assert not taken_by_workers(cluster.state, "export", "hex8_2p")
+    assert not has_active_worker(cluster.state, "export", "hex8_2p")
 
 
 def test_the_workers_that_asked_last_are_remembered():
-    cluster = given(*(claimed(f"c{n}", f"worker-{n}") for n in range(HEARD_WORKERS + 1)))
-    assert len(cluster.state.heard_claims) == HEARD_WORKERS
-    assert "worker-0" not in cluster.state.heard_claims
+    cluster = given(*(claimed(f"c{n}", f"worker-{n}") for n in range(MAX_TRACKED_WORKERS + 1)))
+    assert len(cluster.state.latest_claims) == MAX_TRACKED_WORKERS
+    assert "worker-0" not in cluster.state.latest_claims

@@ -91,7 +91,7 @@ def test_a_long_chain_ends_in_one_step():
     assert cluster.state.index.work_by_status[WorkStatus.CANCELLED] == count
 
 
-def test_an_item_whose_file_is_missing_takes_those_with_it_that_wait_for_it():
+def test_a_missing_file_cancels_an_item_and_its_dependents():
     takes = (Take("model", "first", "model"),)
     cluster = at_level(3, claimable("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
     cluster.do(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))

@@ -163,7 +163,7 @@ def test_an_item_without_a_template_is_not_placed_and_the_refusal_says_what_to_d
     cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "'w1'", "template")
 
 
-def test_an_item_takes_what_it_says_else_what_its_template_says_else_one_slot():
+def test_needs_come_from_the_item_then_the_template_then_the_default():
     modest = setting("template/modest", Template(argv=("true",), needs=Needs(cpu_slots=3)))
     cluster = given(modest, node("a", slots=4), item("w1", template="modest"), item("w2", template="modest"))
     cluster.do(bound("w1", "a"))
@@ -205,7 +205,7 @@ def with_strangers(gib: int):
     return replace(joins, facts=replace(joins.facts, gpus=(gpu,)))
 
 
-def test_what_strangers_hold_on_a_gpu_is_not_free_and_it_is_nobodys_whole_gpu():
+def test_gpu_memory_of_other_processes_blocks_exclusive_use():
     cluster = given(with_strangers(gib=8), item("big", needs=Needs(gpus=1, vram_bytes=20 * 2**30)))
     cluster.do(item("small", needs=Needs(gpus=1, vram_bytes=15 * 2**30)), item("whole", needs=Needs(gpus=1)))
     cluster.refuses_placement(bound("big", "a", ("gpu0",)), "gpu", 0)

@@ -15,7 +15,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
-from statemachine.work.project_versions import LISTED, PROJECT, in_use, with_version
+from statemachine.work.project_versions import MAX_LISTED_VERSIONS, PROJECT, in_use, with_version
 from tests.support.messages import words_in
 from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
 
@@ -63,7 +63,7 @@ def test_a_job_without_a_known_project_has_no_version(template):
         ("template/play", replace(PROGRAM, tree="/opt/othello"), r"tree.*project|project.*tree"),
     ],
 )
-def test_what_contradicts_itself_is_refused(name, value, why):
+def test_inconsistent_versions_are_rejected(name, value, why):
     with pytest.raises(ValueError, match=why):
         settings_codec.decode(name, settings_codec.encode(value))
 
@@ -82,14 +82,14 @@ def test_a_version_is_called_by_its_digest_and_commit():
 
 def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
     project, used = ProjectVersions((OLD,), selected=OLD.digest), {OLD.digest}
-    made = [ProjectVersion(f"{number:064x}") for number in range(LISTED + 2)]
+    made = [ProjectVersion(f"{number:064x}") for number in range(MAX_LISTED_VERSIONS + 2)]
     for one in made:
         project = with_version(project, one, used)
         assert project.selected == one.digest
     assert project.versions == (OLD, *made[3:])
     again = with_version(project, replace(made[5], commit="c"), set(project.versions))
     assert [one.digest for one in again.versions[-2:]] == [made[-1].digest, made[5].digest]
-    assert len(again.versions) == LISTED
+    assert len(again.versions) == MAX_LISTED_VERSIONS
     back = with_version(replace(project, selected=made[3].digest), NEW, used)
     assert back.versions[:3] == (OLD, made[3], made[5])
 

@@ -67,7 +67,7 @@ def test_two_open_items_never_hold_one_unique_name():
     assert cluster.state.index.unique == {"train-a": "t2"}
 
 
-def test_an_item_that_could_never_run_is_refused_at_the_door():
+def test_an_item_that_could_never_run_is_rejected_on_submission():
     cluster = given(template())
     cluster.refuses(item("w1", template="walk"), Code.INVALID, "template/walk")
     cluster.refuses(item("w1", depends_on=("w0", "w1")), Code.INVALID, "'w1'")

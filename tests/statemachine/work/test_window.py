@@ -53,9 +53,11 @@ def test_a_window_skips_lost_files_and_its_item_waits_for_one_that_is_lost_later
     cluster.do(DropHolder(digest_of("g1"), "b"), training(2))
     row = cluster.state.work["t"]
     assert row.window == (digest_of("g0"), digest_of("g2"))
-    assert input_obstacle(row, lambda digest: availability.unserved(cluster.state, digest)) is None
+    assert input_obstacle(row, lambda digest: availability.is_unavailable(cluster.state, digest)) is None
     cluster.do(DropHolder(digest_of("g0"), "a"))
-    assert input_obstacle(row, lambda digest: availability.unserved(cluster.state, digest)).code == "input_unserved"
+    assert (
+        input_obstacle(row, lambda digest: availability.is_unavailable(cluster.state, digest)).code == "input_unserved"
+    )
 
 
 def test_an_empty_window_is_refused() -> None:

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 #: then keep colliding with a job that saves once per second.
 RETRY_S = 0.7
 #: Number of consecutive failures before a problem is reported. The failures must also span one checkpoint interval.
-REPORT_AFTER = 3
+FAILURES_BEFORE_REPORT = 3
 
 
 @contextlib.asynccontextmanager
@@ -78,7 +78,11 @@ class CheckpointReplicator:
             except (BadCheckpoint, UploadFailed, ReplicaError, OSError) as error:
                 failing_since_s = failing_since_s if failures else attempted_s
                 failures += 1
-                if not reported and failures >= REPORT_AFTER and attempted_s - failing_since_s >= self._interval_s:
+                if (
+                    not reported
+                    and failures >= FAILURES_BEFORE_REPORT
+                    and attempted_s - failing_since_s >= self._interval_s
+                ):
                     reported = True
                     await report_not_saved(self._runner, str(error))
             else:

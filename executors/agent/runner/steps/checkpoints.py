@@ -10,7 +10,7 @@ import msgspec
 
 from executors.agent.runner.steps.inputs import fetch
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End, JobContext, Prepared
+from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
 from executors.jobs.checkpoint_archive import BadCheckpoint, truncated_file
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
@@ -25,10 +25,10 @@ from statemachine.work.checkpoints import REPLICATION_LEVEL
 log = logging.getLogger(__name__)
 
 #: Maximum length of a problem description that is reported to the cluster.
-MAX_PROBLEM = 512
+MAX_PROBLEM_CHARS = 512
 
 
-async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
+async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
     """Restore the newest checkpoint that can be fetched and unpacked. If there is none, keep the local directory."""
     newest, restored, errors = runner.assignment.checkpoint, None, []
     # On a restart, keep the directory: the failed process left newer files there than the checkpoint it started from.
@@ -53,11 +53,11 @@ async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
 async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
     """List the work item's checkpoints, newest first, with the nodes that store them."""
     with contextlib.suppress(ReplicaError):
-        return await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)) or [newest]
+        return await runner.context.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)) or [newest]
     return [newest]
 
 
-def _resolve_kept(state: State, work_id: str) -> list[ResolvedInput]:
+def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInput]:
     work = state.work.get(work_id)
     return (
         [queries.resolve(state, checkpoint.name, checkpoint.digest) for checkpoint in checkpoints.kept(state, work)]
@@ -68,13 +68,13 @@ def _resolve_kept(state: State, work_id: str) -> list[ResolvedInput]:
 
 async def _restore(runner: JobContext, saved: ResolvedInput) -> None:
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
-    if not await runner.context.on_disk(runner.checkpoint.goes_on_from, saved.digest):
+    if not await runner.context.on_disk(runner.checkpoint.is_based_on, saved.digest):
         runner.report_starting()
         packed = await runner.orders.interruptible(fetch(runner, saved))
         await runner.context.on_disk(runner.checkpoint.unpack, packed, saved.digest)
 
 
-async def save_after_failure(runner: JobContext, end: End) -> None:
+async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
     if end.failure is not None:
         await save_checkpoint(runner)
 
@@ -105,7 +105,7 @@ async def _refuse_truncated(runner: JobContext) -> None:
     if truncated is None:
         return
     with contextlib.suppress(ReplicaError):
-        if await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)):
+        if await runner.context.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)):
             raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
 
 
@@ -128,5 +128,5 @@ async def report_problem(runner: JobContext, text: str, *, lost: bool) -> None:
     """Report a checkpoint problem as a cluster event, if the feature level supports it."""
     if runner.context.feature_level >= REPLICATION_LEVEL:
         # The text may contain file names that are not valid UTF-8.
-        printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM]
+        printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
         await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))

@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared
+from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob
 from executors.storage.fetch import FetchFailed
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 
 
-async def fetch_inputs(runner: JobContext, start: Prepared) -> None:
+async def fetch_inputs(runner: JobContext, start: PreparedJob) -> None:
     inputs, context = runner.assignment.inputs, runner.context
 
     def stored() -> dict[str, Path]:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 
-from executors.agent.runner.steps.step import End, JobContext
+from executors.agent.runner.steps.step import JobContext, JobOutcome
 
 log = logging.getLogger(__name__)
 
 
-async def keep_losses(runner: JobContext, end: End | None = None) -> None:
+async def record_losses(runner: JobContext, end: JobOutcome | None = None) -> None:
     """Record the loss values that a training job has reported since the last call. A failure is only logged."""
     context, losses = runner.context, runner.losses
     if losses is None:

@@ -6,8 +6,15 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.agent.interactive.play import BUILT_IN
-from executors.agent.interactive.stage_programs import NoProgram, NotFetched, StageProgram, bring, find, with_version
-from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
+from executors.agent.interactive.stage_programs import (
+    NotFetched,
+    ProgramUnavailable,
+    StageProgram,
+    find,
+    prepare_stage_program,
+    with_version,
+)
+from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
 from executors.agent.version_match import Side
 from executors.engines import version_players
 from statemachine.models.registry import model_of
@@ -15,12 +22,12 @@ from statemachine.replica import ReplicaError
 from statemachine.state import State
 
 
-async def prepare_players(runner: JobContext, start: Prepared) -> None:
+async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
     spec, context = runner.assignment.work.spec, runner.context
     if spec.template != version_players.TEMPLATE or start.template is None:
         return
     if context.projects is None:
-        hand_back(runner, spec.template, "project code cannot be deployed to SSH hosts", lasting=True)
+        release_unrunnable_job(runner, spec.template, "project code cannot be deployed to SSH hosts", lasting=True)
     runner.report_starting()
     sides = []
     for name in "ab":
@@ -28,14 +35,16 @@ async def prepare_players(runner: JobContext, start: Prepared) -> None:
 
         def program(state: State, player: str = player) -> StageProgram:
             stage_program = find(state, "play", "model", model_of(player), BUILT_IN)
-            return with_version(state, stage_program, version_players.version_of(player))
+            return with_version(state, stage_program, version_players.version_prefix(player))
 
         try:
             stage_program = await context.read(program)
-            template, _ = await runner.orders.interruptible(bring(context, stage_program, model_of(player)))
+            template, _ = await runner.orders.interruptible(
+                prepare_stage_program(context, stage_program, model_of(player))
+            )
         except (NotFetched, ReplicaError) as error:
             raise NotStarted("infrastructure", f"cannot fetch the engine of player {name}: {error}") from error
-        except NoProgram as error:
+        except ProgramUnavailable as error:
             raise NotStarted("user", f"player {name} cannot play: {error}") from error
         sides.append(Side(template, stage_program.config, stage_program.params))
     start.template = replace(

@@ -8,10 +8,10 @@ from typing import NoReturn
 import msgspec
 from msgspec.structs import replace
 
-from executors.agent.node_programs import TOLD_LEVEL
+from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.reconcile import Phase
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
+from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
@@ -28,14 +28,14 @@ log = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def require_template(runner: JobContext, start: Prepared) -> None:
+async def require_template(runner: JobContext, start: PreparedJob) -> None:
     if runner.assignment.template is None:
         name = runner.assignment.work.spec.template
         raise NotStarted("user", f"the setting template/{name} does not exist; set it and retry the item")
     start.template = runner.assignment.template
 
 
-async def make_folder(runner: JobContext, start: Prepared) -> None:
+async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
     """Create the job directory with the job's input files, and build the instructions for its shim."""
     context, driver, checkpoint = runner.context, runner.context.driver, runner.assignment.checkpoint
     template = start.template
@@ -45,21 +45,21 @@ async def make_folder(runner: JobContext, start: Prepared) -> None:
         checkpoint_archive = context.blobs.path(checkpoint.digest) if checkpoint else None
         await runner.orders.interruptible(driver.populate(runner.folder, start.files, template, checkpoint_archive))
     except NotInstalled as error:
-        _lacks(runner, error)
+        _handle_not_installed(runner, error)
     except (templates.TemplateError, BadInputName, ValueError) as error:
         raise NotStarted("user", str(error)) from error
     except OSError as error:
         raise NotStarted("infrastructure", f"cannot create the job directory: {error}") from error
 
 
-def _lacks(runner: JobContext, error: NotInstalled) -> NoReturn:
+def _handle_not_installed(runner: JobContext, error: NotInstalled) -> NoReturn:
     """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
-    if runner.context.feature_level < TOLD_LEVEL:
+    if runner.context.feature_level < PROGRAM_STATUS_LEVEL:
         raise NotStarted("user", str(error)) from error
-    hand_back(runner, runner.assignment.work.spec.template, str(error), error.paths)
+    release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_order(runner: JobContext, template: Template, start: Prepared) -> ShimOrder:
+def _write_order(runner: JobContext, template: Template, start: PreparedJob) -> ShimOrder:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     context, assignment = runner.context, runner.assignment
     program = context.driver.program_context(runner.folder)
@@ -74,18 +74,18 @@ def _write_order(runner: JobContext, template: Template, start: Prepared) -> Shi
     )
 
 
-async def start_program(runner: JobContext, start: Prepared) -> None:
+async def start_program(runner: JobContext, start: PreparedJob) -> None:
     """Start the job process under a shim, recording the start in the state database before and after. Raises
     NotStarted.
     """
     context, driver, path = runner.context, runner.context.driver, runner.folder.path
-    assert start.order is not None  # Set by `make_folder`.
+    assert start.order is not None  # Set by `create_job_dir`.
     start_s = context.clock.boot_s()
-    lease_ends_s = context.heard_s + runner.job.lease_ms / 1000
+    lease_ends_s = context.last_heartbeat_s + runner.job.lease_ms / 1000
     assignment = _encode_assignment(runner.assignment)
     start_record = (*runner.key, assignment, str(path), context.boot_id, start_s)
     try:
-        await on_thread(context.starts, context.state_db.intend, *start_record)
+        await on_thread(context.starts, context.state_db.record_start_intent, *start_record)
     except StateDbError as error:
         raise NotStarted("infrastructure", f"cannot record the job's start: {error}") from error
     try:
@@ -96,7 +96,7 @@ async def start_program(runner: JobContext, start: Prepared) -> None:
         runner.release(str(error))  # The node reports this error and accepts no jobs until it is fixed.
         raise Cancelled(runner.orders.cancel_reason) from error
     except NotInstalled as error:
-        _lacks(runner, error)
+        _handle_not_installed(runner, error)
     except OSError as error:
         raise NotStarted("infrastructure", f"cannot start the job's shim process: {error}") from error
     try:

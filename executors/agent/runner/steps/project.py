@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 
 from executors.agent.runner.steps.inputs import fetch
-from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
+from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
 from executors.jobs.project_build import BuildFailed, in_tree
 from executors.storage.fetch import FetchFailed
 from executors.storage.packed_tree import BadTree
 
 
-async def prepare_project(runner: JobContext, start: Prepared) -> None:
+async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
     template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
     if template is None or not template.project:
         return
@@ -22,7 +22,7 @@ async def prepare_project(runner: JobContext, start: Prepared) -> None:
     projects = runner.context.projects
     if projects is None:
         text = f"project {name} cannot be deployed to an SSH host; install a node on the host"
-        hand_back(runner, version.digest, text, lasting=True)
+        release_unrunnable_job(runner, version.digest, text, lasting=True)
     runner.report_starting()
     try:
         tree = await runner.orders.interruptible(projects.tree(version, partial(fetch, runner, packed)))
@@ -32,5 +32,5 @@ async def prepare_project(runner: JobContext, start: Prepared) -> None:
             advice = "start a node that has a copy, or upload it again with `ringrift-node workload update`"
             runner.context.programs.not_fetched(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
-        hand_back(runner, version.digest, text)
+        release_unrunnable_job(runner, version.digest, text)
     start.template = in_tree(template, version, tree)

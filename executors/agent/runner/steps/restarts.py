@@ -17,9 +17,9 @@ import random
 import msgspec
 
 from executors.agent.reconcile import Phase
-from executors.agent.runner.restart_policy import FailedProgram, NoRestart, ended_by_itself, restart_delay_s
+from executors.agent.runner.restart_policy import FailedProgram, NoRestart, exited_without_stop_request, restart_delay_s
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End, JobContext, LocalRestarts, Prepared
+from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestarts, PreparedJob
 from executors.agent.state_db import StateDbError
 from executors.process import shim_client
 from executors.results.outcome import Failure
@@ -35,7 +35,7 @@ MAX_RESTART_ERROR_CHARS = 1000
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def restart(runner: JobContext, end: End) -> None:
+async def restart(runner: JobContext, end: JobOutcome) -> None:
     """Schedule a restart of the failed process on this node, if the template and the cluster allow it."""
     template = runner.assignment.template
     policy = template.restart if template else None
@@ -52,7 +52,7 @@ async def restart(runner: JobContext, end: End) -> None:
     failed = FailedProgram(
         error_class=failure.error_class,
         restarts=restarts.count,
-        by_itself=ended_by_itself(exit_record, runner.orders.stop_cause),
+        by_itself=exited_without_stop_request(exit_record, runner.orders.stop_cause),
         gone=all_exited,
         lease_ends_s=runner.lease_ends_s,
         limit_s=runner.started_at_s + runner.job.timeout_ms / 1000 if runner.job.timeout_ms else 0.0,
@@ -91,7 +91,7 @@ async def wait_for_restart(runner: JobContext) -> None:
     runner.phase = Phase.PREPARING
 
 
-async def confirm_restart(runner: JobContext, start: Prepared) -> None:
+async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
     """Before a restart, confirm with the cluster that the job may continue, and switch to a new job directory."""
     if runner.restarts.failure is None:
         return

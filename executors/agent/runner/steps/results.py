@@ -6,9 +6,9 @@ import contextlib
 from dataclasses import replace
 from functools import partial
 
-from executors.agent.node_programs import TOLD_LEVEL
+from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End, JobContext
+from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.game_records import duplicates, importer
 from executors.jobs.job_dir import JobDir
 from executors.results import collect as job_results
@@ -22,7 +22,7 @@ from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
 
 
-async def collect(runner: JobContext, end: End) -> None:
+async def collect(runner: JobContext, end: JobOutcome) -> None:
     """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
     template, driver, path = runner.assignment.template, runner.context.driver, runner.folder.path
     if not runner.orders.disowned and template is not None:
@@ -38,16 +38,16 @@ async def collect(runner: JobContext, end: End) -> None:
         end.failure, end.over = None, True
 
 
-async def judge(runner: JobContext, end: End) -> None:
+async def judge(runner: JobContext, end: JobOutcome) -> None:
     if end.collected:
-        verdict = await runner.context.on_disk(verdict_on, runner)
+        verdict = await runner.context.on_disk(determine_outcome, runner)
         if isinstance(verdict, Failure):
             end.failed(verdict)
         else:
             end.success = verdict
 
 
-def verdict_on(runner: JobContext) -> Success | Failure:
+def determine_outcome(runner: JobContext) -> Success | Failure:
     """Determine a job's outcome from its exit status, its result and its template's requirements. Blocking."""
     template, context = runner.assignment.template, runner.context
     assert template is not None  # A job cannot start without a template.
@@ -58,20 +58,22 @@ def verdict_on(runner: JobContext) -> Success | Failure:
     )
 
 
-async def refuse_repeated_games(runner: JobContext, end: End) -> None:
+async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
     """Fail a job whose games duplicate the games of another work item."""
     moves, work = end.success.metrics.get(duplicates.MOVES) if end.success else None, runner.assignment.work
     if end.success is None or not moves:
         return
     with contextlib.suppress(ReplicaError):
-        if duplicate_error := await runner.context.read(lambda state: duplicates.played_before(state, work, moves)):
+        if duplicate_error := await runner.context.read(
+            lambda state: duplicates.duplicate_games_error(state, work, moves)
+        ):
             end.failed(Failure("no_output", duplicate_error, end.success.exit_code))
 
 
-async def publish(runner: JobContext, end: End) -> None:
+async def publish(runner: JobContext, end: JobOutcome) -> None:
     if end.success is not None:
         context, commit = runner.context, runner.folder.commit
-        if commit and not runner.job.version and context.feature_level >= TOLD_LEVEL:
+        if commit and not runner.job.version and context.feature_level >= PROGRAM_STATUS_LEVEL:
             other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
@@ -100,7 +102,7 @@ def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore,
         counts=success.counts,
         metrics=success.metrics,
         # Each file needs a game count, because a training job reads the newest files until it has enough games.
-        outputs=importer.shared(success.counts.get("games", 0), outputs),
+        outputs=importer.distribute_game_count(success.counts.get("games", 0), outputs),
         match=success.match,
         stopped=success.stopped,
         exit_code=success.exit_code,

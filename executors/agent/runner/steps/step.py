@@ -81,7 +81,7 @@ class NotStarted(Exception):  # noqa: N818
         self.failure = Failure(error_class, error)
 
 
-def hand_back(
+def release_unrunnable_job(
     runner: JobContext, name: str, reason: str, paths: Sequence[str] = (), *, lasting: bool = False
 ) -> NoReturn:
     """Release a job that cannot run on this machine, so that its work item is rescheduled. Raises Cancelled.
@@ -98,7 +98,7 @@ def hand_back(
 
 
 @dataclass
-class Prepared:
+class PreparedJob:
     """The results of the steps that prepare a job process."""
 
     #: The job's template, with the project name replaced by the project's built directory.
@@ -109,7 +109,7 @@ class Prepared:
 
 
 @dataclass
-class End:
+class JobOutcome:
     """The outcome of a job process, filled in by the steps that run after it exits."""
 
     success: Success | None = None

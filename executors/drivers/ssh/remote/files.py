@@ -18,7 +18,7 @@ from executors.process import control as process_control
 from executors.process import shim
 
 #: Name of the checkpoint archive in a job directory.
-PACKED = "checkpoint.tar"
+CHECKPOINT_ARCHIVE = "checkpoint.tar"
 
 
 class Superseded(Exception):  # noqa: N818
@@ -40,11 +40,11 @@ class HostDir:
 
     def job(self, name: str) -> Path:
         """Return the directory of a job. Raises ValueError."""
-        return self.jobs / _one_part(name)
+        return self.jobs / _validate_dir_name(name)
 
     def checkpoint(self, name: str) -> Path:
         """Return the checkpoint directory that the jobs of a work item share. Raises ValueError."""
-        return self.checkpoints / _one_part(name)
+        return self.checkpoints / _validate_dir_name(name)
 
     def file(self, digest: str) -> Path:
         """Return the path of an input file, which may not exist yet. Raises ValueError."""
@@ -102,7 +102,7 @@ class HostDir:
                 return
 
 
-def _one_part(name: str) -> str:
+def _validate_dir_name(name: str) -> str:
     if "/" in name or name in ("", ".", ".."):
         raise ValueError(f"invalid job directory name {name!r}")
     return name
@@ -113,7 +113,7 @@ def pack_checkpoint(folder: Path) -> int:
 
     Raises BadCheckpoint.
     """
-    with (folder / PACKED).open("wb") as file:
+    with (folder / CHECKPOINT_ARCHIVE).open("wb") as file:
         has_files = checkpoint_archive.pack((folder / "checkpoint").resolve(), file, comment=folder.name)
         return file.tell() if has_files else 0
 

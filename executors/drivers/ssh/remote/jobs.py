@@ -20,11 +20,11 @@ from executors.process.control import ProcessIdentity
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 
 #: Size limits for one `poll` response: per file, and in total.
-POLL_BYTES = 64 * 1024
-ALL_POLL_BYTES = 512 * 1024
+MAX_POLL_BYTES_PER_FILE = 64 * 1024
+MAX_POLL_BYTES = 512 * 1024
 #: Suffixes of SQLite's sidecar files, which may hold the newest rows of a database.
-BESIDE = ("-wal", "-shm", "-journal")
-MOST_FILES = 4096
+SQLITE_SIDECAR_SUFFIXES = ("-wal", "-shm", "-journal")
+MAX_OUTPUT_FILES = 4096
 
 
 class Jobs:
@@ -71,7 +71,7 @@ class Jobs:
         folder = self._root.job(name)
         with self._root.alone(folder.name), self._root.owned():
             if (folder / "order.json").exists():
-                time.sleep(shim.EXEC_S)  # A new shim cannot be found by its environment until it has called exec.
+                time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
                 if running_shim := process_control.find_shim(folder, self._boot_id):
                     return {"pid": running_shim.pid, "ticks": running_shim.ticks}
                 if (folder / "exit.json").exists():
@@ -96,7 +96,7 @@ class Jobs:
 
         An error in one job does not affect the other jobs.
         """
-        statuses, parts, remaining_bytes = {}, [], ALL_POLL_BYTES
+        statuses, parts, remaining_bytes = {}, [], MAX_POLL_BYTES
         for name, request in jobs.items():
             folder = self._root.job(name)
             process = ProcessIdentity(self._boot_id, request["pid"], request["ticks"])
@@ -111,7 +111,7 @@ class Jobs:
                     send_signal(process, self._boot_id)
             files = {}
             for file, offset in request["files"].items():
-                size, start, data = _added(folder / file, offset, min(POLL_BYTES, remaining_bytes))
+                size, start, data = _read_new_data(folder / file, offset, min(MAX_POLL_BYTES_PER_FILE, remaining_bytes))
                 remaining_bytes -= len(data)
                 parts.append(data)
                 files[file] = (start, len(data), size)
@@ -158,11 +158,13 @@ class Jobs:
         job_root = folder.resolve()
         for pattern in globs:
             for path in folder.glob(pattern):
-                for candidate in (path, *(path.with_name(path.name + suffix) for suffix in BESIDE)):
+                for candidate in (path, *(path.with_name(path.name + suffix) for suffix in SQLITE_SIDECAR_SUFFIXES)):
                     if candidate.is_file() and not candidate.is_symlink() and job_root in candidate.resolve().parents:
                         sizes[candidate.relative_to(folder).as_posix()] = candidate.stat().st_size
-        if len(sizes) > MOST_FILES:
-            raise ValueError(f"the job produced {len(sizes)} matching output files, but the limit is {MOST_FILES}")
+        if len(sizes) > MAX_OUTPUT_FILES:
+            raise ValueError(
+                f"the job produced {len(sizes)} matching output files, but the limit is {MAX_OUTPUT_FILES}"
+            )
         return {"files": sizes}
 
     def do_get(self, name: str, path: str, offset: int, most: int) -> tuple[dict[str, Any], bytes]:
@@ -183,13 +185,13 @@ def _reap(pid: int) -> None:
         os.waitpid(pid, 0)
 
 
-def _added(path: Path, offset: int, max_bytes: int) -> tuple[int, int, bytes]:
+def _read_new_data(path: Path, offset: int, max_bytes: int) -> tuple[int, int, bytes]:
     """Return a file's size, the read offset and the data. Read from `offset`, or from 0 if the file was truncated.
 
     Return no data if the path is unreadable or not a regular file, because a job can replace the file with anything.
     """
     try:
-        with open(path, "rb", opener=_open_without_waiting) as file:
+        with open(path, "rb", opener=_open_nonblocking) as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode):
                 return 0, 0, b""
@@ -201,6 +203,6 @@ def _added(path: Path, offset: int, max_bytes: int) -> tuple[int, int, bytes]:
         return 0, 0, b""
 
 
-def _open_without_waiting(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     """Open a file in non-blocking mode, in case the job has replaced it with a named pipe."""
     return os.open(path, flags | os.O_NONBLOCK)

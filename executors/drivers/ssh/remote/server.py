@@ -22,14 +22,14 @@ from executors.process import shim
 from executors.storage.file_copies import NotInstalled
 
 #: The server exits after this long without a request, because a connection can drop silently.
-IDLE_S = 120
+IDLE_TIMEOUT_S = 120
 #: Requests that may take minutes, and the number of threads that run them.
-SLOW = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify", "tidy")
+SLOW_REQUESTS = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify", "tidy")
 SLOW_THREADS = 4
 THREADS = 16
 #: Exceptions that are reported to the gateway node by name.
-NAMED = (Superseded, WrongDigest, NotInstalled, process_control.ResultCommandError)
-FAILURES = (OSError, ValueError, TypeError, AttributeError, LookupError, EOFError, BadCheckpoint, *NAMED)
+NAMED_ERRORS = (Superseded, WrongDigest, NotInstalled, process_control.ResultCommandError)
+REQUEST_ERRORS = (OSError, ValueError, TypeError, AttributeError, LookupError, EOFError, BadCheckpoint, *NAMED_ERRORS)
 
 
 class HostServer:
@@ -41,9 +41,9 @@ class HostServer:
         self.inputs = InputFiles(self.root)
         self.jobs = Jobs(self.root, self._boot_id)
         parts = (self, self.inputs, self.jobs)
-        self._answers = {name: getattr(part, name) for part in parts for name in dir(part) if name.startswith("do_")}
+        self._handlers = {name: getattr(part, name) for part in parts for name in dir(part) if name.startswith("do_")}
         self._out = out
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
 
     def serve(self, stream: BinaryIO) -> None:
         """Serve requests until the stream closes. Polls have a dedicated thread, because they renew the leases."""
@@ -54,12 +54,12 @@ class HostServer:
         )
         with poll_pool, slow_pool, default_pool:
             while True:
-                signal.alarm(IDLE_S)
+                signal.alarm(IDLE_TIMEOUT_S)
                 request = read_frame(stream)
                 if request is None:
                     return
                 op = request[0].get("op")
-                pool = poll_pool if op == "poll" else slow_pool if op in SLOW else default_pool
+                pool = poll_pool if op == "poll" else slow_pool if op in SLOW_REQUESTS else default_pool
                 pool.submit(self._answer, *request)
 
     def _answer(self, request: dict[str, Any], body: bytes) -> None:
@@ -67,13 +67,13 @@ class HostServer:
         try:
             if body:
                 request["body"] = body
-            response = self._answers[f"do_{request.pop('op')}"](**request)
+            response = self._handlers[f"do_{request.pop('op')}"](**request)
             response, response_body = response if isinstance(response, tuple) else (response, b"")
-        except FAILURES as error:
+        except REQUEST_ERRORS as error:
             generic_kind = "ValueError" if isinstance(error, ValueError) else "OSError"
-            kind = type(error).__name__ if isinstance(error, NAMED) else generic_kind
+            kind = type(error).__name__ if isinstance(error, NAMED_ERRORS) else generic_kind
             response = {"error": kind, "text": str(error)}
-        with self._writing:
+        with self._write_lock:
             self._out.write(frame({"id": request_id, **response}, response_body))
             self._out.flush()
 

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 from click.exceptions import Exit
 
-from executors.drivers.ssh.login import host_of
+from executors.drivers.ssh.login import resolve_host_name
 from executors.text import files as text_files
 from ringrift_cluster.cli.commands.certs import files_of, issue_files, make_authority_files, read_pair, write_files
 from ringrift_cluster.cli.commands.fleet.install import (
@@ -29,10 +29,10 @@ from ringrift_cluster.cli.commands.fleet.install import (
     install_all,
     no_token,
     node_settings,
-    place_of,
     record,
+    require_wheel,
+    resolve_machine,
     trusted,
-    wheel_of,
 )
 from ringrift_cluster.cli.commands.tokens import create_into
 from ringrift_cluster.cli.core.context import (
@@ -50,12 +50,12 @@ from ringrift_cluster.client.defaults import OwnCluster, why_elsewhere
 from ringrift_cluster.config.members import SettingsError, parse_cluster
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.founding import founding_voters
-from ringrift_cluster.fleet.install import Installed, Order
-from ringrift_cluster.fleet.ssh import Access, target_of
+from ringrift_cluster.fleet.install import Installed, InstallSpec
+from ringrift_cluster.fleet.ssh import Access, ssh_target
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from ringrift_cluster.protocol.tokens import NewToken
-from ringrift_cluster.security.certs import for_browsers
-from ringrift_cluster.security.secret_text import fresh_secret
+from ringrift_cluster.security.certs import make_browser_authority
+from ringrift_cluster.security.secret_text import generate_secret
 from statemachine.types import Scope
 
 AUTHORITY_DAYS = 3650
@@ -64,7 +64,7 @@ VOTER_DAYS = 825
 AUTHORITY = "ringrift cluster authority"
 
 
-class Created(msgspec.Struct, frozen=True):
+class CreatedCluster(msgspec.Struct, frozen=True):
     """A running cluster, and the information needed to use it."""
 
     page: str
@@ -94,11 +94,11 @@ def create_cluster(
     """
     cluster_files = OwnCluster.here()
     try:
-        targets = _places(hosts, known)
+        targets = _resolve_machines(hosts, known)
         overrides = node_settings(settings, known=True)
-        addresses = {target.name: host_of(target_of(target.machine, ssh_access)) for target in targets}
+        addresses = {target.name: resolve_host_name(ssh_target(target.machine, ssh_access)) for target in targets}
         voters = founding_voters(addresses, tuple(filter(None, re.split(r"[,\s]+", cluster))), overrides)
-        _refuse_other(cluster_files, voters)
+        _reject_different_cluster(cluster_files, voters)
     except (ValueError, SettingsError, OSError) as error:
         raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
     try:
@@ -112,7 +112,7 @@ def create_cluster(
         raise Exit(EXIT_REFUSED)
 
 
-def _places(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
+def _resolve_machines(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
     """Resolve the machines given on the command line. Raises ValueError or OSError."""
     fleet = Fleet([], [])
     if hosts_path is not None:
@@ -121,14 +121,14 @@ def _places(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
         except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
             raise ValueError(f"{hosts_path} cannot be read: {file_error(error)}") from error
         fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
-    targets = [place_of(text, fleet) for text in hosts]
+    targets = [resolve_machine(text, fleet) for text in hosts]
     names = [target.name for target in targets]
     if duplicate := next((name for name in names if names.count(name) > 1), ""):
         raise ValueError(f"duplicate machine name {duplicate}; give each machine a unique name")
     return targets
 
 
-def _refuse_other(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
+def _reject_different_cluster(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
     """Raise ValueError if the operator's directory already belongs to a cluster with different voters."""
     existing = cluster_files.voters.read_text(encoding="utf-8").split() if cluster_files.voters.exists() else [*voters]
     if existing != [*voters]:
@@ -149,7 +149,7 @@ def _create(
     *,
     accept_new: bool,
     as_json: bool,
-) -> Created:
+) -> CreatedCluster:
     existing: dict[str, MachineView] = {}
     if cluster_files.addresses():
         with _cluster(cluster_files) as client:
@@ -179,7 +179,7 @@ def _create(
         *(existing[name].machine.user for name in names if name in existing),
     ]
     options = [("--extra", extra), ("--key-file", str(ssh_access.key_file or ""))]
-    return Created(
+    return CreatedCluster(
         page=cluster_files.addresses().partition(",")[0],
         browser_ca=str(cluster_files.browser_ca),
         token_file=str(cluster_files.token),
@@ -224,9 +224,9 @@ def _install(
     is_resuming = cluster_files.voters.exists()
     if not is_resuming:
         _make_files(cluster_files, voters)
-    wheel = wheel_of("")
+    wheel = require_wheel("")
     orders = {
-        target.name: Order(wheel, voters, extra, settings, _files(cluster_files, target.name), founds=True)
+        target.name: InstallSpec(wheel, voters, extra, settings, _files(cluster_files, target.name), founds=True)
         for target in left
     }
     prepared = asyncio.run(install_all(left, orders, ssh_access, len(left), no_token, as_json=as_json, start=False))
@@ -257,12 +257,12 @@ def _make_files(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
     if not cluster_files.ca.exists():
         make_authority_files(cluster_files.certs, AUTHORITY, AUTHORITY_DAYS)
     if not cluster_files.root_token.exists():
-        write_files((cluster_files.root_token, fresh_secret().encode(), 0o600))
+        write_files((cluster_files.root_token, generate_secret().encode(), 0o600))
     members = parse_cluster(voters)
     for member in members:
         issue_files(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
     hosts = [member.host for member in members]
-    trusted_by_browsers = for_browsers(read_pair(cluster_files.certs, "ca"), hosts, dt.datetime.now(dt.UTC))
+    trusted_by_browsers = make_browser_authority(read_pair(cluster_files.certs, "ca"), hosts, dt.datetime.now(dt.UTC))
     write_files((cluster_files.browser_ca, trusted_by_browsers, 0o644))
 
 
@@ -273,13 +273,13 @@ def _files(cluster_files: OwnCluster, node: str) -> dict[str, bytes]:
     return {name: path.read_bytes() for name, path in paths.items()}
 
 
-def created_lines(value: Created) -> Iterator[str]:
+def created_lines(value: CreatedCluster) -> Iterator[str]:
     yield ""
     yield f"The cluster is running{' without ' if value.missing else ''}{', '.join(value.missing)}."
     yield ""
     yield f"Dashboard: {value.page}"
-    yield f"Token:     {_below_home(value.token_file)}  (enter its contents in the dashboard)"
-    yield f"Trust:     import {_below_home(value.browser_ca)} into your browser as a certificate authority"
+    yield f"Token:     {_abbreviate_home(value.token_file)}  (enter its contents in the dashboard)"
+    yield f"Trust:     import {_abbreviate_home(value.browser_ca)} into your browser as a certificate authority"
     yield "           (it is valid only for these voters)"
     yield f"Next:      {value.next}"
     if warning := why_elsewhere():
@@ -291,7 +291,7 @@ def created_lines(value: Created) -> Iterator[str]:
         yield f"{name} is down; start it with `ringrift-node fleet update --restart --only {name}`"
 
 
-def _below_home(path: str) -> str:
+def _abbreviate_home(path: str) -> str:
     """Abbreviate the home directory in a path to `~`."""
     home = f"{Path.home()}/"
     return f"~/{path.removeprefix(home)}" if path.startswith(home) else path

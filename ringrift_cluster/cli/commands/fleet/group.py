@@ -26,7 +26,7 @@ from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
-from statemachine.nodes.rentals import STEM, left_alone, may_be_ours
+from statemachine.nodes.rentals import STEM, may_be_ours, suspended_machine_types
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
@@ -55,7 +55,7 @@ Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated
 DryRun = Annotated[bool, Option("--dry-run", help="Show the planned changes without making them.")]
 
 
-class Ignored(msgspec.Struct, frozen=True):
+class IgnoredField(msgspec.Struct, frozen=True):
     """A hosts file field that the import ignores."""
 
     field: str
@@ -63,12 +63,12 @@ class Ignored(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Imported(msgspec.Struct, frozen=True):
+class ImportResult(msgspec.Struct, frozen=True):
     """The contents of an imported hosts file, and the resulting changes."""
 
     hosts: int
     understood: dict[str, int]
-    ignored: list[Ignored]
+    ignored: list[IgnoredField]
     remarks: list[str]
     changes: list[ChangedMachine]
     #: An error message for each change that the cluster rejected.
@@ -96,12 +96,12 @@ def import_(
     # If a host's entry cannot be parsed, keep its existing inventory record.
     changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]
     refused = [] if dry_run else change(call.client, [entry.change for entry in changes])
-    ignored = [Ignored(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
+    ignored = [IgnoredField(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
         remarks.append(f"feature level {level} does not support prices or jump hosts; import the file again at level 3")
     call.emit(
-        Imported(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
+        ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
         _imported_lines,
     )
     if refused or parsed.unreadable:
@@ -118,7 +118,7 @@ def _changed_fields(row: ChangedMachine) -> str:
     return "; ".join(f"{name}: {old or '-'} -> {new or '-'}" for name, (old, new) in row.fields.items())
 
 
-def _imported_lines(value: Imported) -> Iterable[Printable]:
+def _imported_lines(value: ImportResult) -> Iterable[Printable]:
     yield many(value.hosts, "host")
     yield Table(
         ["field", "hosts", "result"],
@@ -307,8 +307,8 @@ def _retry(client: Client, machine_type: str) -> None:
     """Clear the failure count of a machine type. Exit with an error if the type is not suspended."""
     setting = client.setting("rentals")
     rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
-    if machine_type not in left_alone(rentals):
-        suspended = ", ".join(left_alone(rentals)) or "none"
+    if machine_type not in suspended_machine_types(rentals):
+        suspended = ", ".join(suspended_machine_types(rentals)) or "none"
         raise fail(f"machine type {machine_type!r} is not suspended; suspended types: {suspended}", EXIT_NOT_FOUND)
     failures = {name: count for name, count in rentals.failures.items() if name != machine_type}
     value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures)).encode())

@@ -28,7 +28,7 @@ from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster
 from ringrift_cluster.config.members import NODE_ID, SettingsError, is_loopback, parse_member
 from ringrift_cluster.config.node_settings import Settings, load
-from ringrift_cluster.fleet.install import Installed, Order, install
+from ringrift_cluster.fleet.install import Installed, InstallSpec, install
 from ringrift_cluster.fleet.inventory import cluster_entry, known_at
 from ringrift_cluster.fleet.on_machine import toml
 from ringrift_cluster.fleet.ssh import Access, MachineFailed, new_host_key
@@ -41,13 +41,13 @@ from statemachine.types import Scope
 T = TypeVar("T")
 
 #: Lifetime of a single-use join token.
-JOIN_S = 3600.0
+JOIN_TOKEN_LIFETIME_S = 3600.0
 #: How long to retry requests to an unresponsive cluster during an update.
-CONTACT_S = 60.0
+CLUSTER_RETRY_S = 60.0
 #: How long to retry adding a new machine to the inventory.
-RECORD_S = 15.0
+INVENTORY_RETRY_S = 15.0
 #: Settings that `install` writes for every node.
-OF_INSTALL = ("node_id", "cluster", "data_dir")
+REQUIRED_SETTINGS = ("node_id", "cluster", "data_dir")
 KNOWN_HOSTS, SSH_CONFIG = Path("~/.ssh/known_hosts"), Path("~/.ssh/config")
 
 
@@ -58,7 +58,7 @@ def access(folder: str, python: str, key_file: Path | None) -> Access:
     path = KNOWN_HOSTS.expanduser()
     known_hosts_path = path if path.exists() else None
     try:
-        for warning in known_hosts.complaints(known_hosts_path):
+        for warning in known_hosts.skipped_line_warnings(known_hosts_path):
             click.echo(f"ringrift-node: {warning}", err=True)
     except OSError as error:
         raise fail(f"{path} cannot be read ({error.strerror}).", EXIT_USAGE) from error
@@ -95,7 +95,7 @@ def fingerprint(key: str) -> str:
     return f"{public_key.get_algorithm()} {public_key.get_fingerprint()}"
 
 
-def wheel_of(source: str) -> Wheel:
+def require_wheel(source: str) -> Wheel:
     """Return the wheel for a --to value. Exit with an error if none is available."""
     try:
         return find(source)
@@ -111,8 +111,8 @@ class ClusterRequests:
         self._lock = asyncio.Lock()
 
     async def ask(self, request: Callable[[Client], T]) -> T:
-        """Send a request, retrying on errors. Raises MachineFailed if it still fails after `CONTACT_S`."""
-        deadline = time.monotonic() + CONTACT_S
+        """Send a request, retrying on errors. Raises MachineFailed if it still fails after `CLUSTER_RETRY_S`."""
+        deadline = time.monotonic() + CLUSTER_RETRY_S
         while True:
             try:
                 async with self._lock:
@@ -134,7 +134,7 @@ class ClusterRequests:
 
     async def join_token(self, node: str) -> str:
         name = f"install-{node}-{secrets.token_hex(4)}"
-        request = NewToken(name=name, scope=Scope.JOIN, uses=1, expires_seconds=JOIN_S)
+        request = NewToken(name=name, scope=Scope.JOIN, uses=1, expires_seconds=JOIN_TOKEN_LIFETIME_S)
         return (await self.ask(lambda client: client.token_create(request))).secret
 
 
@@ -148,13 +148,13 @@ class NamedMachine:
     version: int = 0
 
 
-def place_of(text: str, fleet: Fleet) -> NamedMachine:
+def resolve_machine(text: str, fleet: Fleet) -> NamedMachine:
     """Parse a machine argument. Raises ValueError if it is invalid.
 
     The argument is a name from the inventory, or an optional NAME= followed by [USER@]ADDRESS[:PORT] or an `ssh`
     command.
     """
-    from executors.drivers.ssh.address import read_login
+    from executors.drivers.ssh.address import parse_login
 
     inventory = {view.name: view for view in fleet.machines}
     if text in inventory:
@@ -163,7 +163,7 @@ def place_of(text: str, fleet: Fleet) -> NamedMachine:
     name, target = match.groups() if match else ("", text)
     if not name and not re.search(r"[@\s]", target):
         raise ValueError(f"unknown machine {text!r}; use NAME=USER@ADDRESS, or import a hosts file")
-    login = read_login(target)
+    login = parse_login(target)
     name = name or re.sub(r"[^A-Za-z0-9._-]+", "-", login.address).strip("-")
     if not NODE_ID.match(name):
         raise ValueError(f"invalid node ID {name!r}: use only letters, digits and ._:@/+-")
@@ -179,7 +179,7 @@ def place_of(text: str, fleet: Fleet) -> NamedMachine:
     return NamedMachine(name, machine, old.version if old else 0)
 
 
-def cluster_of(client: Client) -> tuple[str, ...]:
+def voter_addresses(client: Client) -> tuple[str, ...]:
     """Return the current voters in the format of `--cluster`."""
     return tuple(cluster_entry(row.node_id, row.address, row.raft_address) for row in client.voters().voters)
 
@@ -195,7 +195,7 @@ def node_settings(assignments: list[str], *, known: bool) -> dict[str, Any]:
             values[name] = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
             values[name] = text
-        if values[name] is None and name in OF_INSTALL:
+        if values[name] is None and name in REQUIRED_SETTINGS:
             raise ValueError(f"--set {name}=null: this setting is required and cannot be removed")
         if values[name] is not None:
             toml(values[name])
@@ -229,7 +229,7 @@ def install_nodes(
     max_parallel: int,
 ) -> None:
     """Install nodes and print each result. Exit with code 1 if any node is not ready."""
-    wheel = wheel_of(to)
+    wheel = require_wheel(to)
     voters = tuple(part for part in re.split(r"[,\s]+", cluster) if part)
     cluster_files = own_cluster()
     if voters and call.api in (
@@ -241,12 +241,12 @@ def install_nodes(
         call = replace(call, api=",".join(parse_member(voter).address for voter in voters))
     with call.connect() as client:
         fleet = Fleet([], []) if voters else client.fleet()
-        voters = voters or cluster_of(client)
+        voters = voters or voter_addresses(client)
         try:
-            targets = [place_of(text, fleet) for text in hosts]
+            targets = [resolve_machine(text, fleet) for text in hosts]
             overrides = node_settings(settings, known=not to)
             orders = {
-                target.name: Order(wheel, voters, extra, overrides, files_of(files, target.name, call.ca))
+                target.name: InstallSpec(wheel, voters, extra, overrides, files_of(files, target.name, call.ca))
                 for target in targets
             }
             _check_reachable(voters, targets)
@@ -298,7 +298,7 @@ def _check_reachable(voters: tuple[str, ...], targets: list[NamedMachine]) -> No
 
 async def install_all(
     targets: list[NamedMachine],
-    orders: Mapping[str, Order],
+    orders: Mapping[str, InstallSpec],
     ssh_access: Access,
     max_parallel: int,
     join_token: Callable[[str], Awaitable[str]],
@@ -319,7 +319,7 @@ async def install_all(
                     orders[name],
                     ssh_access,
                     partial(join_token, name),
-                    tell_progress(name),
+                    progress_printer(name),
                     start=start,
                 )
             except MachineFailed as error:
@@ -344,7 +344,7 @@ def say(value: object, text: str, as_json: bool) -> None:
     emit(value, as_json, lambda _: [text])
 
 
-def tell_progress(name: str) -> Callable[[str], None]:
+def progress_printer(name: str) -> Callable[[str], None]:
     """Return a callback that prints a machine's progress messages to stderr."""
     return lambda message: click.echo(f"{name}: {message}", err=True)
 
@@ -365,7 +365,7 @@ def record(
             if old is None or old.machine != machine:
                 changes.append(MachineChange(target.name, machine, old.version if old else 0))
     # A new cluster accepts machine records only after its leader has raised the feature level.
-    deadline = time.monotonic() + RECORD_S
+    deadline = time.monotonic() + INVENTORY_RETRY_S
     while changes:
         level = client.feature_level().level
         compatible = [

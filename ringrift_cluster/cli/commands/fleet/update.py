@@ -11,9 +11,9 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.fleet.install import (
     ClusterRequests,
     files_of,
+    progress_printer,
+    require_wheel,
     say,
-    tell_progress,
-    wheel_of,
     with_host_keys,
 )
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail
@@ -46,7 +46,7 @@ def update_nodes(
     ready_s: float,
 ) -> None:
     """Update nodes and print each result. Exit with code 1 if a machine that was not skipped lacks the release."""
-    wheel = wheel_of(to)
+    wheel = require_wheel(to)
     fleet, leader = call.client.fleet(), call.client.leader().leader_id
     if unknown := update_order.unknown_names(fleet, [*only, *skip]):
         raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
@@ -65,7 +65,7 @@ def update_nodes(
         wheel=wheel,
         nodes={view.name: view.node_id or view.name for view in fleet.machines},
         cluster=ClusterRequests(call.client),
-        connect=lambda name: Shell.open(name, machines[name], way, tell_progress(name)),
+        connect=lambda name: Shell.open(name, machines[name], way, progress_printer(name)),
         files=contents,
         restart=restart,
         max_parallel=max_parallel,
@@ -74,7 +74,7 @@ def update_nodes(
     )
     results = asyncio.run(updater.run(order))
     say(Summary(wheel.release, updating.counts(results)), "\n".join(_summary_lines(results)), call.as_json)
-    if not all(result.outcome in updating.GOOD for result in results):
+    if not all(result.outcome in updating.SUCCESSFUL_OUTCOMES for result in results):
         raise Exit(EXIT_REFUSED)
 
 

@@ -16,7 +16,7 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.cli.commands.workload.trial_output import told
+from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
 from ringrift_cluster.cli.commands.workload.versions import publish
 from ringrift_cluster.cli.core.checks import settled_feature_level
 from ringrift_cluster.cli.core.command import Argument, Option
@@ -40,7 +40,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 
 #: Timeout and polling interval of the wait for the pipeline's first job.
-BEGIN_S, LOOK_S = 60.0, 0.5
+FIRST_JOB_TIMEOUT_S, POLL_INTERVAL_S = 60.0, 0.5
 
 
 class Adopted(msgspec.Struct, frozen=True):
@@ -64,7 +64,7 @@ class Adopted(msgspec.Struct, frozen=True):
     before: str = ""
 
 
-OfProject = Annotated[
+ProjectOption = Annotated[
     str,
     Option("--project", help="Project name, if the project was registered from another directory.", names="project"),
 ]
@@ -91,7 +91,7 @@ def adopt(
     reset: Annotated[
         bool, Option("--reset", help="Also overwrite manually changed settings, and recompute the pipeline sizes.")
     ] = False,
-    of_project: OfProject = "",
+    of_project: ProjectOption = "",
     in_place: Annotated[
         bool, Option("--in-place", help="Do not upload the project. Every node must have it at the same path.")
     ] = False,
@@ -106,16 +106,18 @@ def adopt(
     checkout = checkout.expanduser().absolute()
     try:
         if not dry_run and wizard.is_needed(checkout):
-            wizard.for_stages(checkout)
-        interpreter = manifest.python_of(checkout, python)
+            wizard.prompt_for_stages(checkout)
+        interpreter = manifest.find_python(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             adoption = _Adoption(client, checkout, interpreter, gpus, config, of_project)
             copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
-            trials = [] if dry_run else list(_tried(copy, adoption.configs, adoption.python, call, client, run=trial))
-            stages = code_versions.explained(
+            trials = (
+                [] if dry_run else list(_run_trials(copy, adoption.configs, adoption.python, call, client, run=trial))
+            )
+            stages = code_versions.add_failure_hints(
                 [stage for trial_group in trials for stage in trial_group.stages], adoption.found, copy.checkout
             )
-            jobs = _jobs_at_a_time(client, adoption.gpus)
+            jobs = _concurrent_job_capacity(client, adoption.gpus)
             notes = adoption.fit(trials, jobs, reset=reset)
             result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
             call.emit(result, _adopted_lines)
@@ -151,15 +153,15 @@ class _Adoption:
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
         project = manifest.find(checkout, python, self.gpus)
         self.keys = tuple(configs or project.configs)
-        self._there = {row.name: row for row in client.settings().settings if row.version}
-        self._name = name or setting_changes.project_name(self._there, project.checkout)
+        self._current_settings = {row.name: row for row in client.settings().settings if row.version}
+        self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
         identity = str(project.checkout), self._name
-        self._others = setting_changes.templates_of_others(self._there, identity, self.keys)
-        first_checkout = setting_changes.first_checkout(self._there, self._name, project.checkout)
-        self.found = manifest.apart(project, self._others, first_checkout)
+        self._foreign_templates = setting_changes.templates_of_others(self._current_settings, identity, self.keys)
+        first_checkout = setting_changes.first_checkout(self._current_settings, self._name, project.checkout)
+        self.found = manifest.with_unique_template_names(project, self._foreign_templates, first_checkout)
         self.configs = {key: manifest.game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
-            _refuse_other_models(client, self._there.get(f"config/{key}"), key, value)
+            _refuse_other_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedVersion | None = None
 
     @property
@@ -171,48 +173,56 @@ class _Adoption:
         if self._level < 3:
             return self.found
         self.found = replace(self.found, travels=self._name)
-        with told(quiet=quiet or dry_run) as observer:
+        with trial_observer(quiet=quiet or dry_run) as observer:
             observer.tries("version", "the packed project files")
             if dry_run:
                 return self.found
             self._packed = code_versions.pack(self.found, place)
             return code_versions.unpack(self.found, self._packed, place)
 
-    def fit(self, trials: list[_Tried], jobs: int, *, reset: bool) -> list[str]:
+    def fit(self, trials: list[_TrialGroup], jobs: int, *, reset: bool) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
         previous_configs = {
-            key: None if reset else setting_changes.adopted(self._there, key, value)
+            key: None if reset else setting_changes.registered_config(self._current_settings, key, value)
             for key, value in self.configs.items()
         }
         capabilities = {
             key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
         }
         if (self.found.checkout / manifest.FILE).is_file():
-            capabilities = setting_changes.remembered(self._there, previous_configs) | capabilities
+            capabilities = setting_changes.stored_abilities(self._current_settings, previous_configs) | capabilities
         for key, ability in capabilities.items():
-            fitted_project = abilities.fitted(
+            fitted_project = abilities.fit_project(
                 self.found, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
             )
             self.found = replace(self.found, stages=fitted_project.stages)
             self.configs[key] = manifest.game_config(fitted_project, key)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
-        return notes + [f"{key}: {sizing.in_words(entry)}" for key, entry in self.configs.items()]
+        return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write(
-        self, stages: list[StageResult], trials: list[_Tried], notes: list[str], *, reset: bool, dry_run: bool
+        self, stages: list[StageResult], trials: list[_TrialGroup], notes: list[str], *, reset: bool, dry_run: bool
     ) -> Adopted:
         """Write the settings that differ from the cluster's. If a stage failed, write only the working templates."""
-        succeeded, packed, current_settings = not any(stage.problem for stage in stages), self._packed, self._there
+        succeeded, packed, current_settings = (
+            not any(stage.problem for stage in stages),
+            self._packed,
+            self._current_settings,
+        )
         new_settings = _settings(self.found, self._given_python, self.configs, self._level)
         new_settings = {
-            name: value for name, value in new_settings.items() if name.removeprefix("template/") not in self._others
+            name: value
+            for name, value in new_settings.items()
+            if name.removeprefix("template/") not in self._foreign_templates
         }
         # When new stages are added to a setting, keep its other manual changes and its author.
         extended_settings = {} if reset else setting_changes.with_new_stages(current_settings, new_settings)
         current_settings = current_settings | extended_settings
         changes = setting_changes.find(current_settings, new_settings)
         preserved_names = (
-            [] if reset else [name for name in changes if setting_changes.is_own(name, current_settings, new_settings)]
+            []
+            if reset
+            else [name for name in changes if setting_changes.is_user_modified(name, current_settings, new_settings)]
         )
         new_settings = {name: new_settings[name] for name in changes if name not in preserved_names}
         new_settings |= {name: row.value for name, row in extended_settings.items()}
@@ -222,8 +232,8 @@ class _Adoption:
         written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
         if packed and succeeded:
             publish(self._client, self.found, packed, current_settings)
-            notes = notes + code_versions.notes_on(self.found, packed)
-        initial_models = _first_models(self._client, self.found, trials) if succeeded else {}
+            notes = notes + code_versions.version_notes(self.found, packed)
+        initial_models = _upload_initial_models(self._client, self.found, trials) if succeeded else {}
         for name in written:
             self._client.change_setting(
                 name, new_settings[name], by=extended_settings[name].by if name in extended_settings else "adopt"
@@ -250,7 +260,7 @@ class _Adoption:
         )
 
 
-class _Tried(msgspec.Struct, frozen=True):
+class _TrialGroup(msgspec.Struct, frozen=True):
     """The game configs that have the same number of players, and the trial results for the first of them."""
 
     keys: list[str]
@@ -260,16 +270,16 @@ class _Tried(msgspec.Struct, frozen=True):
     abilities: Abilities | None = None
 
 
-def _tried(
+def _run_trials(
     project: Project, configs: dict[str, GameConfig], python: str, call: CliCall, client: Client, *, run: bool
-) -> Iterator[_Tried]:
+) -> Iterator[_TrialGroup]:
     """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
     config_by_digest: dict[str, str] = {}
     player_counts = sorted({game_config.players for game_config in configs.values()})
     for players in player_counts:
         keys = [key for key, game_config in configs.items() if game_config.players == players]
         trial_dir = Path(tempfile.mkdtemp(prefix="ringrift-adopt-"))
-        with interrupts() as interrupted, told(quiet=call.as_json) as observer:
+        with interrupts() as interrupted, trial_observer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
                 observer.tries(keys[0], f"{players} players")
             stages = []
@@ -277,7 +287,7 @@ def _tried(
                 project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer
             ):
                 stages.append(stage)
-                if stage.stage == "initial" and stage.file and _begins_with_trial(client, project, keys[0]):
+                if stage.stage == "initial" and stage.file and _uses_trial_model(client, project, keys[0]):
                     _refuse_known_weights(client, keys[0], Path(stage.file), config_by_digest)
             capabilities = None
             if run and (project.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
@@ -286,12 +296,12 @@ def _tried(
                 )
                 capabilities = capability_trials.find(configs[keys[0]].gate.baselines)
                 stages += capabilities.failed
-        yield _Tried(keys, trial_dir, stages, capabilities)
+        yield _TrialGroup(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return
 
 
-def _jobs_at_a_time(client: Client, gpus: bool) -> int:
+def _concurrent_job_capacity(client: Client, gpus: bool) -> int:
     """Return the number of jobs that the cluster can run concurrently."""
     if gpus:
         return client.gpus().offered
@@ -299,7 +309,7 @@ def _jobs_at_a_time(client: Client, gpus: bool) -> int:
     return sum(peer.facts.cpu_slots for peer in peers)
 
 
-def _first_models(client: Client, project: Project, trials: list[_Tried]) -> dict[str, str]:
+def _upload_initial_models(client: Client, project: Project, trials: list[_TrialGroup]) -> dict[str, str]:
     """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
     model_files = {
         trial_group.keys[0]: stage.file
@@ -310,11 +320,11 @@ def _first_models(client: Client, project: Project, trials: list[_Tried]) -> dic
     return {
         key: client.upload(Path(file), kind="model", config=key)
         for key, file in model_files.items()
-        if _begins_with_trial(client, project, key)
+        if _uses_trial_model(client, project, key)
     }
 
 
-def _begins_with_trial(client: Client, project: Project, key: str) -> bool:
+def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
     """Return whether the model from a config's trial run should become its first champion.
 
     It should not if the config has a champion, or if the trial runs a reduced version of the initial stage.
@@ -326,7 +336,7 @@ def _begins_with_trial(client: Client, project: Project, key: str) -> bool:
 
 def _wait_for_first_job(client: Client, key: str) -> None:
     """Print the status of the first pipeline stage until a job is running or the timeout expires."""
-    last_line, deadline = "", time.monotonic() + BEGIN_S
+    last_line, deadline = "", time.monotonic() + FIRST_JOB_TIMEOUT_S
     while time.monotonic() < deadline:
         stages = [
             stage
@@ -342,7 +352,7 @@ def _wait_for_first_job(client: Client, key: str) -> None:
             last_line = line
         if any(stage.running for stage in stages):
             return
-        time.sleep(LOOK_S)  # The leader queues the first work items within a second or two.
+        time.sleep(POLL_INTERVAL_S)  # The leader queues the first work items within a second or two.
 
 
 def _settings(project: Project, python: str, configs: dict[str, GameConfig], level: int) -> dict[str, msgspec.Raw]:
@@ -355,7 +365,7 @@ def _settings(project: Project, python: str, configs: dict[str, GameConfig], lev
     if not (project.checkout / manifest.FILE).is_file():
         shipped_names = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
         templates = {
-            name: manifest.placed(manifest.shipped(name), project.checkout, python) for name in shipped_names
+            name: manifest.placed(manifest.builtin_template(name), project.checkout, python) for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
     values = {name: code_versions.placed(value, project) for name, value in values.items()}

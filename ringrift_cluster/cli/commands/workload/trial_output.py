@@ -15,50 +15,52 @@ from ringrift_cluster.projects import stage_trials
 from ringrift_cluster.projects.stage_trials import StageResult
 
 #: Minimum time without output before a "still running" message is printed.
-QUIET_S = 5.0
+REMINDER_INTERVAL_S = 5.0
 
 
 class TrialOutput(stage_trials.TrialObserver):
     """Prints trial progress to stderr, including reminders while a program produces no output."""
 
     def __init__(self) -> None:
-        self._said_at = time.monotonic()
+        self._last_output_at = time.monotonic()
         self._running: dict[str, float] = {}
 
     def started(self, stage: str, folder: str) -> None:
         self._running[stage] = time.monotonic()
-        self._say(stage, f"running; logs are in {folder}")
+        self._print(stage, f"running; logs are in {folder}")
 
     def advanced(self, stage: str, progress: Progress) -> None:
         totals = {name: f" of {count}" for name, count in progress.total.items()}
-        self._say(stage, ", ".join(f"{count}{totals.get(name, '')} {name}" for name, count in progress.counts.items()))
+        self._print(
+            stage, ", ".join(f"{count}{totals.get(name, '')} {name}" for name, count in progress.counts.items())
+        )
 
     def tries(self, stage: str, what: str) -> None:
         self._running[stage] = time.monotonic()
-        self._say(stage, f"testing {what}")
+        self._print(stage, f"testing {what}")
 
     def ended(self, found: StageResult) -> None:
         self._running.pop(found.stage, None)
         summary = pairs(found.counts) or pairs(found.metrics) or Path(found.file).name
         success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"
-        self._say(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
+        self._print(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
 
     def repeat(self) -> None:
         """Print the stages that are still running, if nothing has been printed recently."""
         now = time.monotonic()
         # Print reminders less often the longer a stage runs.
         longest = now - min(self._running.values(), default=now)
-        if now - self._said_at >= max(QUIET_S, longest / 5):
+        if now - self._last_output_at >= max(REMINDER_INTERVAL_S, longest / 5):
             for stage, since in list(self._running.items()):
-                self._say(stage, f"still running after {now - since:.0f} s")
+                self._print(stage, f"still running after {now - since:.0f} s")
 
-    def _say(self, stage: str, text: str) -> None:
-        self._said_at = time.monotonic()
+    def _print(self, stage: str, text: str) -> None:
+        self._last_output_at = time.monotonic()
         print_text(f"{stage:<12} {text}", err=True)
 
 
 @contextmanager
-def told(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
+def trial_observer(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
     """Yield an observer that prints trial progress to stderr, or prints nothing if `quiet` is set."""
     if quiet:
         yield stage_trials.TrialObserver()

@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.commands.workload.adopt import OfProject, adopt
+from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, adopt
 from ringrift_cluster.cli.commands.workload.versions import publish
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
@@ -33,7 +33,7 @@ def update(
             "--try/--no-try", help="Test each stage with a trial run first. Default: only if ringrift.toml changed."
         ),
     ] = None,
-    of_project: OfProject = "",
+    of_project: ProjectOption = "",
 ) -> None:
     """Upload a project's current code for new jobs.
 
@@ -46,7 +46,7 @@ def update(
             projects = setting_changes.projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
             try:
-                local_project = project.find(checkout, project.python_of(checkout, None))
+                local_project = project.find(checkout, project.find_python(checkout, None))
             except NoProject as error:
                 raise BadProject(f"{error}. Registered projects: {project_list}") from error
             name = of_project or setting_changes.project_name(current_settings, local_project.checkout)
@@ -70,7 +70,7 @@ def update(
                     # Test the build locally, because a version that no node can build would block all new work.
                     code_versions.unpack(local_project, packed, Path(temp_dir))
                 is_new = publish(client, local_project, packed, current_settings)
-                result = Updated(name, packed.version, is_new, code_versions.notes_on(local_project, packed))
+                result = Updated(name, packed.version, is_new, code_versions.version_notes(local_project, packed))
                 call.emit(result, _updated_lines)
                 return
     except BadProject as error:
@@ -80,7 +80,7 @@ def update(
     adopt(
         call,
         checkout,
-        config=setting_changes.configs_of(current_settings, name) or None,
+        config=setting_changes.project_configs(current_settings, name) or None,
         trial=trial is not False,
         of_project=name,
     )

@@ -22,7 +22,7 @@ from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of job or node names in a table cell.
-NAMED = 2
+MAX_NAMES_PER_CELL = 2
 
 
 def publish(client: Client, project: Project, packed: PackedVersion, settings: Settings) -> bool:
@@ -65,14 +65,18 @@ def _version_lines(value: ProjectList) -> Iterable[Printable]:
 def _cells(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = ago(version.packed_at_ms, time.time_ns() // 1_000_000)
-    selected, jobs, nodes = "selected" if row.selected else "", _some(row.jobs, row.running), _some(row.ready)
+    selected, jobs, nodes = (
+        "selected" if row.selected else "",
+        _abbreviate_names(row.jobs, row.running),
+        _abbreviate_names(row.ready),
+    )
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
 
 
-def _some(names: Sequence[str], total: int = 0) -> str:
+def _abbreviate_names(names: Sequence[str], total: int = 0) -> str:
     """Join the first few names, and append the number of omitted names."""
-    more = max(total, len(names)) - NAMED
-    return ", ".join(names[:NAMED]) + (f" and {more} more" if more > 0 else "")
+    more = max(total, len(names)) - MAX_NAMES_PER_CELL
+    return ", ".join(names[:MAX_NAMES_PER_CELL]) + (f" and {more} more" if more > 0 else "")
 
 
 def use(
@@ -93,7 +97,7 @@ def use(
     try:
         selection = call.client.select_version(version, project)
     except NotFound:
-        commit = checkout_files.commit_called(Path(), version)
+        commit = checkout_files.resolve_commit(Path(), version)
         if not commit or commit.startswith(version):
             raise
         selection = call.client.select_version(commit, project)

@@ -59,9 +59,7 @@ def test_a_file_is_put_found_listed_and_deleted(place: Bucket, tmp_path: Path) -
     asyncio.run(go())
 
 
-def test_a_large_file_goes_in_parts_and_is_there_whole_or_not_at_all(
-    place: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_multipart_upload_is_atomic(place: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_store, "PART_BYTES", 5 * 1024 * 1024)
     data = os.urandom(11 * 1024 * 1024)
     source = tmp_path / "source"
@@ -78,7 +76,7 @@ def test_a_large_file_goes_in_parts_and_is_there_whole_or_not_at_all(
 
 
 @pytest.mark.parametrize("how", ["cancelled", "failed"])
-def test_an_upload_that_is_broken_off_leaves_no_parts_in_the_bucket(
+def test_interrupted_upload_leaves_no_parts_in_the_bucket(
     how: str, place: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(object_store, "PART_BYTES", 5 * 1024 * 1024)
@@ -118,7 +116,7 @@ def test_an_upload_that_is_broken_off_leaves_no_parts_in_the_bucket(
     assert "never retrieved" not in caplog.text
 
 
-def test_more_bytes_than_a_file_has_are_not_taken(place: Bucket, tmp_path: Path) -> None:
+def test_data_beyond_the_expected_size_is_rejected(place: Bucket, tmp_path: Path) -> None:
     (tmp_path / "source").write_bytes(DATA)
 
     async def go() -> None:
@@ -142,7 +140,7 @@ def test_a_prefix_belongs_to_one_cluster(place: Bucket, tmp_path: Path) -> None:
     asyncio.run(go())
 
 
-def test_what_goes_wrong_is_said_in_one_line_without_the_credentials(
+def test_errors_are_one_line_and_omit_the_credentials(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_store, "RETRY", {"max_retries": 0})
@@ -163,7 +161,7 @@ def test_what_goes_wrong_is_said_in_one_line_without_the_credentials(
 
 
 @pytest.mark.parametrize(("code", "advice"), [("AccessDenied", "s3:ListBucket"), ("InvalidAccessKeyId", "AWS_ACCESS")])
-def test_a_missing_permission_is_told_from_wrong_credentials(code: str, advice: str, tmp_path: Path) -> None:
+def test_missing_permission_is_distinguished_from_wrong_credentials(code: str, advice: str, tmp_path: Path) -> None:
     class Forbidden(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             body = f"<Error><Code>{code}</Code></Error>".encode()
@@ -204,14 +202,14 @@ def test_credentials_come_from_the_environment_or_a_file(
         ("[a]\naws_access_key_id = hush\n[b]\naws_access_key_id = hush\n", r"\[default\]"),
     ],
 )
-def test_a_file_of_credentials_that_is_none_is_named_and_not_shown(
+def test_invalid_credentials_file_is_reported_without_its_contents(
     text: str | None, named: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "credentials"
     if text is not None:
         path.write_text(text)
     with pytest.raises(StoreMisconfigured, match=named) as caught:
-        object_store.credentials_in(path)
+        object_store.read_credentials(path)
     assert "hush" not in str(caught.value)
     assert str(path) in str(caught.value)
 
@@ -227,6 +225,6 @@ def test_a_bucket_is_named_by_its_address(url: str, expected: tuple[str, str]) -
 @pytest.mark.parametrize(
     "url", ["", "https://b/x", "s3://", "s3://B", "s3://user:pass@b", "s3://b/a b", "s3://bk/" + "x" * 100]
 )
-def test_what_names_no_bucket_is_refused(url: str) -> None:
+def test_invalid_bucket_address_is_rejected(url: str) -> None:
     with pytest.raises(ValueError, match="s3://"):
         object_store.parse(url)

@@ -41,11 +41,11 @@ def store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
 def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
     """Return a store with an inactivity timeout of half a second."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(object_store, "SILENCE", timedelta(seconds=0.5))
+        patch.setattr(object_store, "READ_TIMEOUT", timedelta(seconds=0.5))
         return store(bucket, folder)
 
 
-def test_a_download_takes_as_long_as_it_takes_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
+def test_download_has_no_time_limit_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s in total, more than twice the inactivity timeout.
     assert asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
@@ -55,7 +55,7 @@ def test_a_download_takes_as_long_as_it_takes_while_bytes_arrive(bucket: SlowBuc
 
 
 @pytest.mark.parametrize("size_bytes", [0, len(DATA)])
-def test_a_download_that_breaks_off_goes_on_where_it_stopped_however_often(
+def test_download_resumes_after_any_number_of_interruptions(
     size_bytes: int, bucket: SlowBucket, tmp_path: Path
 ) -> None:
     bucket.objects[KEY] = DATA
@@ -65,9 +65,7 @@ def test_a_download_that_breaks_off_goes_on_where_it_stopped_however_often(
     assert sum(one.startswith("GET bytes") for one in bucket.asked) == 4
 
 
-def test_a_store_that_falls_silent_is_given_up_and_the_next_download_goes_on(
-    bucket: SlowBucket, tmp_path: Path
-) -> None:
+def test_stalled_download_times_out_and_the_next_one_resumes(bucket: SlowBucket, tmp_path: Path) -> None:
     target = tmp_path / "target"
     bucket.objects[KEY] = DATA
     bucket.silent_after = 0
@@ -82,36 +80,32 @@ def test_a_store_that_falls_silent_is_given_up_and_the_next_download_goes_on(
 
 
 @pytest.mark.parametrize("here", [DATA, DATA + b"more", b"x" * 2_000_000], ids=["whole", "longer", "another"])
-def test_what_is_here_already_is_not_fetched_again_and_what_is_too_long_is(
-    here: bytes, bucket: SlowBucket, tmp_path: Path
-) -> None:
+def test_local_data_is_reused_unless_it_is_too_long(here: bytes, bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     (tmp_path / "target").write_bytes(here)
     assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
     assert (tmp_path / "target").read_bytes() == DATA
 
 
-def test_an_upload_takes_as_long_as_it_takes_and_a_part_that_breaks_off_is_sent_again(
+def test_slow_upload_completes_and_interrupted_parts_are_resent(
     bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_store, "PART_BYTES", 300_000)
-    monkeypatch.setattr(object_store, "PARTS_AT_A_TIME", 1)
-    monkeypatch.setattr(object_store, "PART_TIME", timedelta(seconds=1))
+    monkeypatch.setattr(object_store, "CONCURRENT_PARTS", 1)
+    monkeypatch.setattr(object_store, "PART_TIMEOUT", timedelta(seconds=1))
     (tmp_path / "source").write_bytes(DATA)
     bucket.step_bytes, bucket.pause_s, bucket.lost_parts = 100_000, 0.1, 2  # 0.3 s a part
     asyncio.run(store(bucket, tmp_path).put(DIGEST, tmp_path / "source"))
     assert bucket.objects[KEY] == DATA
 
 
-def test_a_file_is_deleted_where_several_at_once_cannot_be(bucket: SlowBucket, tmp_path: Path) -> None:
+def test_deletion_works_without_batch_delete_support(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     asyncio.run(store(bucket, tmp_path).delete(DIGEST))
     assert KEY not in bucket.objects
 
 
-async def test_a_fetch_from_the_bucket_goes_on_with_what_an_earlier_one_brought(
-    bucket: SlowBucket, tmp_path: Path
-) -> None:
+async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     blobs = BlobStore(tmp_path / "files")
 

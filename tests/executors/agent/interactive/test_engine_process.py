@@ -37,7 +37,7 @@ def start(tmp_path: Path) -> Iterator[Starts]:
         program.wait()
 
 
-def test_a_model_answers_until_it_is_the_persons_turn_and_the_game_is_over(tmp_path: Path, start: Starts) -> None:
+def test_model_moves_until_the_humans_turn_or_the_end_of_the_game(tmp_path: Path, start: Starts) -> None:
     program = start(sticks.program(tmp_path))
     first, now = program.play([], 2)
     assert (first.player, first.choice, first.move, now.player) == (1, "1", ((0, 20),), 2)
@@ -48,7 +48,7 @@ def test_a_model_answers_until_it_is_the_persons_turn_and_the_game_is_over(tmp_p
     assert (end.moves, end.value) == ({}, (1.0, 0.0))
 
 
-def test_a_program_that_nobody_asks_ends_and_leaves_nothing(tmp_path: Path, start: Starts) -> None:
+def test_idle_engine_exits_and_cleans_up(tmp_path: Path, start: Starts) -> None:
     now_s = 0.0
     program = start(sticks.program(tmp_path), clock=lambda: now_s)
     assert program.play([], 1)
@@ -71,7 +71,7 @@ def test_a_program_that_nobody_asks_ends_and_leaves_nothing(tmp_path: Path, star
         ("import sys; input(); sys.stdout.write('x' * (1 << 21)); input()", "1 MiB"),
     ],
 )
-def test_a_program_that_does_not_answer_is_ended_and_says_why(start: Starts, program: str, why: str) -> None:
+def test_unresponsive_engine_is_terminated_with_a_reason(start: Starts, program: str, why: str) -> None:
     started = start(program)
     with pytest.raises(NoTurn, match=why):
         started.play([], 1)
@@ -79,14 +79,14 @@ def test_a_program_that_does_not_answer_is_ended_and_says_why(start: Starts, pro
 
 
 def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine_process, "ANSWER_S", 0.0)
+    monkeypatch.setattr(engine_process, "RESPONSE_TIMEOUT_S", 0.0)
     program = start("import signal; signal.pause()")
     with pytest.raises(NoTurn, match=r"\b0 s"):
         program.play([], 1)
     program.wait()
 
 
-def test_long_games_are_asked_for_whole(tmp_path: Path, start: Starts) -> None:
+def test_long_games_are_sent_to_the_engine_in_full(tmp_path: Path, start: Starts) -> None:
     """These games exceed the pipe buffer."""
     program = start("import json; print(json.dumps({'board': [str(len(json.loads(input())['moves']))]}))")
     (turn,) = program.play(["x" * 90] * 5_000, 1)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from executors.agent.interactive.play import PROGRAMS, SPARE_S, PlayedGames, TooManyPlayed
+from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayedGames, TooManyPlayRequests
 from executors.engines.protocol import BadMove, NoTurn
 from tests.executors import sticks
 
@@ -46,20 +46,18 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayedGames]:
     made.close()
 
 
-async def test_a_third_model_waits_until_one_was_not_played_for_a_while(games: PlayedGames, tmp_path: Path) -> None:
+async def test_third_model_waits_until_an_engine_has_been_idle(games: PlayedGames, tmp_path: Path) -> None:
     for model in "ab":
         assert len(await games.play(model, (), 2, 60)) == 2
-    with pytest.raises(TooManyPlayed):
+    with pytest.raises(TooManyPlayRequests):
         await games.play("c", (), 1, 60)
     assert await games.play("a", ("1",), 2, 60), "those that are there answer on"
-    Clock.now_s += SPARE_S
+    Clock.now_s += REPLACEABLE_AFTER_S
     assert await games.play("c", (), 1, 60)
-    assert len(list((tmp_path / "played").iterdir())) == PROGRAMS
+    assert len(list((tmp_path / "played").iterdir())) == MAX_PROGRAMS
 
 
-async def test_all_who_play_against_a_model_ask_one_program_and_a_bad_move_changes_nothing(
-    games: PlayedGames, tmp_path: Path
-) -> None:
+async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(games: PlayedGames, tmp_path: Path) -> None:
     asked = [games.play("a", (str(number),), 1, 60) for number in (1, 2, 3, 4)]
     *answers, refused = await asyncio.gather(*asked, return_exceptions=True)
     assert [len(answer) for answer in answers if isinstance(answer, tuple)] == [2, 2, 2]

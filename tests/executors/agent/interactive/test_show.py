@@ -12,7 +12,14 @@ from typing import Any
 import pytest
 
 from executors.agent.interactive import show
-from executors.agent.interactive.show import BUILT_IN, PROGRAMS, WAITING, NotShown, ShownGames, TooMany
+from executors.agent.interactive.show import (
+    BUILT_IN,
+    MAX_PENDING_REQUESTS,
+    MAX_PROGRAMS,
+    NotShown,
+    ShownGames,
+    TooManyShowRequests,
+)
 from executors.engines.positions import Position
 
 GAME = (Position(board=(".",)),)
@@ -31,7 +38,7 @@ def games(tmp_path: Path) -> ShownGames:
     return ShownGames(context)
 
 
-async def test_a_game_that_takes_long_is_read_on_for_whoever_asks_again(
+async def test_slow_game_keeps_loading_for_a_repeated_request(
     games: ShownGames, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on, places = threading.Event(), []
@@ -42,16 +49,16 @@ async def test_a_game_that_takes_long_is_read_on_for_whoever_asks_again(
         return GAME
 
     monkeypatch.setattr(show, "run", run)
-    for number in range(WAITING):
+    for number in range(MAX_PENDING_REQUESTS):
         with pytest.raises(TimeoutError):
             await games.positions("a", number, 0.01)
-    with pytest.raises(TooMany):
-        await games.positions("a", WAITING, 0.01)
+    with pytest.raises(TooManyShowRequests):
+        await games.positions("a", MAX_PENDING_REQUESTS, 0.01)
     go_on.set()
     for _ in range(2):
-        asked = [games.positions("a", number, 30) for number in range(WAITING)]
-        assert await asyncio.gather(*asked) == [GAME] * WAITING
-    assert (len(places), len({*places})) == (WAITING, PROGRAMS), "each was read once, two at a time"
+        asked = [games.positions("a", number, 30) for number in range(MAX_PENDING_REQUESTS)]
+        assert await asyncio.gather(*asked) == [GAME] * MAX_PENDING_REQUESTS
+    assert (len(places), len({*places})) == (MAX_PENDING_REQUESTS, MAX_PROGRAMS), "each was read once, two at a time"
 
 
 async def test_a_game_that_could_not_be_shown_is_tried_again(

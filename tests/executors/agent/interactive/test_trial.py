@@ -29,7 +29,7 @@ from standing_in import array, database  # noqa: E402
 
 @pytest.fixture(autouse=True)
 def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("executors.agent.interactive.trial.LOOK_S", 0.03)
+    monkeypatch.setattr("executors.agent.interactive.trial.POLL_INTERVAL_S", 0.03)
 
 
 def shipped(name: str) -> Template:
@@ -106,7 +106,7 @@ def test_a_net_is_taught_choices_alone_where_that_is_asked_for(tmp_path: Path) -
     assert report.counts == {"samples": 100}
 
 
-def test_games_of_a_gpu_are_exported_like_those_in_databases(tmp_path: Path) -> None:
+def test_gpu_selfplay_games_are_exported_like_database_games(tmp_path: Path) -> None:
     played = attempt(tmp_path, shipped("gpu-selfplay"), games="3")
     games = next(tmp_path.rglob("games*.jsonl"))
     files = {"games-0": games, "games-1": games, "games-2": tmp_path / "more.db"}
@@ -116,7 +116,7 @@ def test_games_of_a_gpu_are_exported_like_those_in_databases(tmp_path: Path) -> 
     assert (played.counts, report.counts) == ({"games": 3}, {"samples": 8 * 40})
 
 
-def test_files_of_lines_that_an_export_cannot_use_are_named_in_its_result(tmp_path: Path) -> None:
+def test_export_result_lists_unusable_line_files(tmp_path: Path) -> None:
     files = {"games-0": tmp_path / "good", "games-1": tmp_path / "log"}
     files["games-0"].write_text('{"game_id": "a", "moves": [1]}\n')
     files["games-1"].write_text('{"game_id": "a", "winner": 1}\n')
@@ -129,7 +129,7 @@ def test_every_shipped_template_is_tried() -> None:
     assert {path.stem for path in TEMPLATES.glob("*.json")} == {name for name, *_ in WORKS} | shown
 
 
-def test_a_verdict_of_no_is_a_result_and_not_a_crash(tmp_path: Path) -> None:
+def test_negative_verdict_is_a_result_and_not_a_crash(tmp_path: Path) -> None:
     weak = {"model": _file(tmp_path / "m", b"weak")}
     report = Trial(tmp_path, shipped("policy-gauntlet"), {"games": "9"}, weak, config="hex8_2p").run()
     assert (report.verdict, report.exit_code) == ("completed", 1)
@@ -235,7 +235,7 @@ def test_each_engine_is_played_by_its_own_player(tmp_path: Path, template: str, 
     assert f"[soak] {line}" in (tmp_path / "jobs/trial.1-1/stdout.log").read_text()
 
 
-def test_an_engine_with_a_net_of_its_own_kind_says_that_it_has_none(tmp_path: Path) -> None:
+def test_engine_reports_that_its_network_type_is_missing(tmp_path: Path) -> None:
     model = {"model": _file(tmp_path / "m", b"a strong net")}
     report = Trial(
         tmp_path, shipped("engine-selfplay"), {"games": "1", "engine": "nnue-guided"}, model, config="hex8_2p"
@@ -262,7 +262,7 @@ def test_a_script_that_found_its_machine_busy_is_not_at_fault(tmp_path: Path) ->
     assert "load is critical" in report.error
 
 
-def test_what_a_script_prints_of_its_machine_counts_on_either_stream(tmp_path: Path) -> None:
+def test_machine_errors_are_detected_on_stdout_and_stderr(tmp_path: Path) -> None:
     code = "import sys; print('Skipping: memory is low'); print('a warning', file=sys.stderr); raise SystemExit(1)"
     report, _ = habit(tmp_path / "1", code, transient="Skipping: (disk|memory)")
     assert report.error_class == "infrastructure"
@@ -317,7 +317,7 @@ def habit(tmp_path: Path, code: str, *, stop_when: str = "", **more: object) -> 
 GAMES = OutputRule("*.jsonl", "games", "lines", "games", partial=True)
 
 
-def test_exit_0_having_made_nothing_is_a_failure(tmp_path: Path) -> None:
+def test_exit_0_without_output_is_a_failure(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "print('all done, 500 games!')", outputs=(GAMES,))
     assert (report.verdict, report.error_class, report.exit_code) == ("failed", "no_output", 0)
     assert "*.jsonl" in report.error
@@ -349,7 +349,7 @@ def test_a_measured_value_is_a_result_without_files_or_counts(tmp_path: Path) ->
         ("\rloss 9\rloss 0.5", {}, {"loss": "0.5"}),
     ],
 )
-def test_a_printed_figure_is_what_people_see(
+def test_printed_numbers_are_read_as_displayed(
     tmp_path: Path, printed: str, counts: dict[str, int], metrics: dict[str, str]
 ) -> None:
     report, _ = habit(tmp_path, f"print({printed!r})", summary=r"^loss (?P<loss>\S+)")
@@ -357,7 +357,7 @@ def test_a_printed_figure_is_what_people_see(
 
 
 @pytest.mark.parametrize("printed", ["5 games 7 wins", "2026_12_22 games 7 wins"])
-def test_figures_that_cannot_be_true_are_refused_with_their_line(tmp_path: Path, printed: str) -> None:
+def test_impossible_numbers_are_rejected_with_their_line(tmp_path: Path, printed: str) -> None:
     summary = r"(?P<games>\S+) games (?P<wins>\S+) wins"
     report, _ = habit(tmp_path, f"print({printed!r})", summary=summary, require_counts=("games",))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
@@ -431,7 +431,7 @@ def test_several_counts_of_one_file_may_be_zero_but_for_the_main_one(tmp_path: P
     assert (report.verdict, report.counts) == ("completed", {"games": 4, "wins": 4, "draws": 0})
 
 
-def test_a_result_command_says_what_a_script_cannot(tmp_path: Path) -> None:
+def test_result_command_supplies_the_result_for_a_script(tmp_path: Path) -> None:
     asks = "import json; print('reading'); print(json.dumps(dict(counts=dict(games=len(open('log').readlines())))))"
     report, _ = habit(tmp_path, "open('log', 'w').write('a\\nb\\n')", result=(sys.executable, "-c", asks))
     assert (report.verdict, report.counts) == ("completed", {"games": 2})
@@ -443,7 +443,7 @@ def test_a_result_command_that_fails_is_named(tmp_path: Path) -> None:
     assert re.search(r"\s3\b", report.error)
 
 
-def test_a_result_command_that_prints_brackets_without_end_is_named(tmp_path: Path) -> None:
+def test_deeply_nested_result_command_output_is_reported(tmp_path: Path) -> None:
     asks = "print('{{\"x\": ' + '[' * 100_000)"
     report, _ = habit(tmp_path, "pass", result=(sys.executable, "-c", asks))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
@@ -457,13 +457,13 @@ def test_a_result_command_whose_child_holds_its_output_open_is_not_waited_for(tm
     assert (report.verdict, report.counts) == ("completed", {"games": 2})
 
 
-def test_a_result_command_that_never_ends_to_print_is_ended(tmp_path: Path) -> None:
+def test_result_command_with_endless_output_is_terminated(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "pass", result=("yes",))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
     assert "4194304" in report.error
 
 
-def test_a_result_command_that_says_nothing_is_ended_in_time(tmp_path: Path) -> None:
+def test_silent_result_command_times_out(tmp_path: Path) -> None:
     with pytest.raises(process_control.ResultCommandError, match=r"sleep.*0\.1"):
         process_control.run_result_command(tmp_path, ("sleep", "600"), 0.1, 100)
 
@@ -474,7 +474,7 @@ def test_a_file_that_two_rules_fit_counts_and_is_published_once(tmp_path: Path) 
     assert (report.counts, [made.kind for made in report.outputs]) == ({"games": 2}, ["games"])
 
 
-def test_files_without_number_are_a_fault_that_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_output_files_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collect, "MAX_OUTPUTS", 23)
     monkeypatch.setattr(collect, "MAX_LISTED", 47)
     code = "for n in range(60): open('out/%d.jsonl' % n, 'w').write('1\\n')"
@@ -486,13 +486,13 @@ def test_files_without_number_are_a_fault_that_is_named(tmp_path: Path, monkeypa
     assert report.progress.counts["games"] <= 47
 
 
-def test_what_was_counted_in_files_holds_over_what_was_said_of_them(tmp_path: Path) -> None:
+def test_counts_from_files_override_reported_counts(tmp_path: Path) -> None:
     code = "open('out/a.jsonl', 'w').write('1\\n2\\n'); print('made games=500 draws=1')"
     report, _ = habit(tmp_path, code, outputs=(GAMES,), summary=r"games=(?P<games>\d+) draws=(?P<draws>\d+)")
     assert report.counts == {"games": 2, "draws": 1}
 
 
-def test_a_printed_number_that_no_count_can_be_is_a_metric(tmp_path: Path) -> None:
+def test_printed_number_that_is_not_a_valid_count_is_a_metric(tmp_path: Path) -> None:
     code = "open('out/a.jsonl', 'w').write('1\\n'); print('ended at=1795735654254')"
     report, _ = habit(tmp_path, code, outputs=(GAMES,), summary=r"at=(?P<at>\d+)")
     assert (report.counts, report.metrics) == ({"games": 1}, {"at": "1795735654254"})
@@ -501,7 +501,7 @@ def test_a_printed_number_that_no_count_can_be_is_a_metric(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("name", "words"), [("b'g\\xff.jsonl'", "UTF-8"), ("'d' * 200 + '/' + 'f' * 200 + '.jsonl'", "407")]
 )
-def test_a_file_whose_name_cannot_enter_the_log_is_named_as_the_fault(tmp_path: Path, name: str, words: str) -> None:
+def test_invalid_output_file_name_is_reported(tmp_path: Path, name: str, words: str) -> None:
     code = f"import os; os.mkdir('out/' + 'd' * 200); os.chdir('out'); open({name}, 'w').write('1\\n')"
     anywhere = (OutputRule("*.jsonl", "games", optional=True), OutputRule("*/*.jsonl", "games", optional=True))
     report, _ = habit(tmp_path, code, outputs=anywhere)

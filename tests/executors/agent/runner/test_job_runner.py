@@ -70,7 +70,7 @@ FAILING = [
 
 
 @pytest.mark.parametrize(("code", "error_class", "words"), FAILING, ids=[row[2] for row in FAILING])
-async def test_a_failure_is_reported_with_its_class_and_last_words(
+async def test_failure_is_reported_with_its_class_and_final_output(
     tmp_path: Path, code: str, error_class: str, words: str
 ) -> None:
     async with node(tmp_path) as one:
@@ -98,7 +98,7 @@ async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, w
         assert row.error_class == "user"
 
 
-async def test_a_stopped_job_without_a_part_returns_to_the_queue(tmp_path: Path) -> None:
+async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
@@ -109,7 +109,7 @@ async def test_a_stopped_job_without_a_part_returns_to_the_queue(tmp_path: Path)
         assert one.cluster.work("w").attempts == 0
 
 
-async def test_a_stopped_job_with_a_valid_part_completes_as_stopped(tmp_path: Path) -> None:
+async def test_stopped_job_with_partial_results_completes_as_stopped(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(KEEPS_A_PART)
         one.cluster.must(StopJob(job.job, job.fence, "make room"))
@@ -188,13 +188,13 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
         assert "disk-marker" in told[0].error
 
 
-async def test_a_job_whose_start_cannot_be_announced_to_the_disk_fails_with_the_reason(
+async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise StateDbError("disk-marker")
 
-    monkeypatch.setattr(StateDb, "intend", full)
+    monkeypatch.setattr(StateDb, "record_start_intent", full)
 
     async with node(tmp_path) as one:
         job = one.granted(program(WAIT))

@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from executors.agent.runner.restart_policy import (
-    NEVER,
+    NON_RESTARTABLE_ERRORS,
     FailedProgram,
     NoRestart,
-    after_restarts,
     backoff_s,
-    ended_by_itself,
+    exited_without_stop_request,
     restart_delay_s,
+    with_restart_count,
 )
 from executors.process.shim_client import ExitRecord
 from statemachine.settings.templates import Restart
@@ -64,7 +64,7 @@ def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: flo
         assert restart_delay_s(policy, what, NOW, 0.0) == answer
 
 
-@pytest.mark.parametrize("error_class", NEVER)
+@pytest.mark.parametrize("error_class", NON_RESTARTABLE_ERRORS)
 def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_class: str) -> None:
     with pytest.raises(NoRestart, match=error_class):
         restart_delay_s(replace(POLICY, on=(error_class,)), failed(error_class), NOW, 0.0)
@@ -74,7 +74,7 @@ def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_c
     ("restarts", "draw", "waits"),
     [(0, 0.0, 1.0), (0, 0.5, 1.25), (1, 0.0, 2.0), (2, 0.0, 3.0), (3, 0.0, 3.0), (19, 0.9, 4.35)],
 )
-def test_a_wait_doubles_up_to_its_cap_and_then_comes_the_jitter(restarts: int, draw: float, waits: float) -> None:
+def test_delay_doubles_up_to_its_cap_before_jitter_is_applied(restarts: int, draw: float, waits: float) -> None:
     assert backoff_s(POLICY, restarts, draw) == pytest.approx(waits)
 
 
@@ -90,7 +90,7 @@ policies = st.builds(
 
 failures = st.builds(
     FailedProgram,
-    error_class=st.sampled_from((*NEVER, "infrastructure", "cuda", "user", "poisoned", "hung")),
+    error_class=st.sampled_from((*NON_RESTARTABLE_ERRORS, "infrastructure", "cuda", "user", "poisoned", "hung")),
     restarts=st.integers(0, 25),
     by_itself=st.booleans(),
     gone=st.booleans(),
@@ -109,7 +109,7 @@ def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
         return
     assert what.restarts < policy.attempts
     assert what.error_class in policy.on
-    assert what.error_class not in NEVER
+    assert what.error_class not in NON_RESTARTABLE_ERRORS
     assert what.by_itself
     assert what.gone
     assert now_s < what.lease_ends_s
@@ -126,16 +126,16 @@ def test_no_program_is_started_again_more_often_than_its_template_allows(policy:
         restart_delay_s(policy, failed(policy.on[0], restarts=policy.attempts), NOW - 1e6, 0.0)
 
 
-def test_who_ended_a_program_is_told_by_its_shim() -> None:
-    assert ended_by_itself(ExitRecord(1, 0, "exited"), "")
-    assert ended_by_itself(ExitRecord(127, 0, "spawn"), "")
-    assert ended_by_itself(None, ""), "whoever killed the shim told the program nothing"
-    assert not ended_by_itself(ExitRecord(1, 0, "exited"), "asked")
-    assert not any(ended_by_itself(ExitRecord(0, 15, cause), "") for cause in ("stop", "kill", "lease"))
+def test_shim_reports_who_terminated_the_program() -> None:
+    assert exited_without_stop_request(ExitRecord(1, 0, "exited"), "")
+    assert exited_without_stop_request(ExitRecord(127, 0, "spawn"), "")
+    assert exited_without_stop_request(None, ""), "whoever killed the shim told the program nothing"
+    assert not exited_without_stop_request(ExitRecord(1, 0, "exited"), "asked")
+    assert not any(exited_without_stop_request(ExitRecord(0, 15, cause), "") for cause in ("stop", "kill", "lease"))
 
 
-def test_the_last_words_say_how_many_restarts_came_before_them() -> None:
-    assert after_restarts(0, "it broke") == "it broke"
+def test_error_text_includes_the_restart_count() -> None:
+    assert with_restart_count(0, "it broke") == "it broke"
     for count in (1, 2):
-        assert str(count) in after_restarts(count, "it broke")
-        assert "it broke" in after_restarts(count, "it broke")
+        assert str(count) in with_restart_count(count, "it broke")
+        assert "it broke" in with_restart_count(count, "it broke")

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from executors.drivers.ssh.address import Login, address_of, read_login
+from executors.drivers.ssh.address import Login, host_address, parse_login
 from statemachine.settings import Host
 
 
@@ -24,23 +24,23 @@ def host(address: str, port: int = 22) -> Host:
         ("[fd00::7]:2222", 22, ("fd00::7", 2222)),
     ],
 )
-def test_the_port_of_a_host_may_stand_in_its_address(address: str, port: int, found: tuple[str, int]) -> None:
-    assert address_of(host(address, port)) == found
+def test_address_may_include_a_port(address: str, port: int, found: tuple[str, int]) -> None:
+    assert host_address(host(address, port)) == found
 
 
 @pytest.mark.parametrize(
     "address", ["u@10.0.0.50", "ssh://cpu-1", "cpu-1:", "cpu-1:ssh", "a b", "[cpu-1]:22", "a:1:2", " "]
 )
-def test_an_address_that_is_none_says_what_it_takes(address: str) -> None:
+def test_invalid_address_error_shows_the_expected_form(address: str) -> None:
     with pytest.raises(ValueError, match=re.escape(repr(address))):
-        address_of(host(address))
+        host_address(host(address))
 
 
-def test_a_port_that_is_none_or_another_one_than_the_fields_is_refused() -> None:
+def test_invalid_or_conflicting_port_is_rejected() -> None:
     with pytest.raises(ValueError, match="65535"):
-        address_of(host("cpu-1:70000"))
+        host_address(host("cpu-1:70000"))
     with pytest.raises(ValueError, match="2200"):
-        address_of(host("cpu-1:2222", 2200))
+        host_address(host("cpu-1:2222", 2200))
 
 
 @pytest.mark.parametrize(
@@ -56,8 +56,8 @@ def test_a_port_that_is_none_or_another_one_than_the_fields_is_refused() -> None
         ("ssh://ann@gpu-1:2200/", Login("gpu-1", 2200, "ann")),
     ],
 )  # fmt: skip
-def test_where_to_log_in_is_read_as_people_paste_it(text: str, login: Login) -> None:
-    assert read_login(text) == login
+def test_commonly_pasted_login_formats_are_parsed(text: str, login: Login) -> None:
+    assert parse_login(text) == login
 
 
 @pytest.mark.parametrize(
@@ -75,6 +75,6 @@ def test_where_to_log_in_is_read_as_people_paste_it(text: str, login: Login) -> 
         pytest.param("a " * 1_000_000, "2000000", id="too long"),
     ],
 )
-def test_a_login_that_cannot_be_meant_is_refused(text: str, named: str) -> None:
+def test_invalid_login_is_rejected(text: str, named: str) -> None:
     with pytest.raises(ValueError, match=named):
-        read_login(text)
+        parse_login(text)

@@ -42,7 +42,7 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         assert (one.root / "c1/h1/files" / digest).is_file()
 
 
-async def test_a_failure_over_there_has_its_class_and_last_words(server: Sshd, tmp_path: Path) -> None:
+async def test_remote_failure_has_its_class_and_final_output(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", program("import sys; sys.exit('board-marker')"))
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -67,9 +67,7 @@ def replace_tree(template: Template, tree: str) -> Template:
     return Template(argv=template.argv, tree=tree)
 
 
-async def test_a_job_that_is_told_to_stop_keeps_its_part_and_a_stubborn_one_is_killed(
-    server: Sshd, tmp_path: Path
-) -> None:
+async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         kind = one.place("w1", program(KEEPS_A_PART))
         await one.says(kind.job, "up")
@@ -83,7 +81,7 @@ async def test_a_job_that_is_told_to_stop_keeps_its_part_and_a_stubborn_one_is_k
         assert one.cluster.state.jobs[stubborn.job].counts == {}
 
 
-async def test_outputs_are_found_by_rules_and_the_result_command_runs_over_there(server: Sshd, tmp_path: Path) -> None:
+async def test_output_rules_and_the_result_command_work_on_the_host(server: Sshd, tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     (tree / "count.py").write_text("import json; print(json.dumps({'counts': {'matches': 3}}))")
@@ -122,7 +120,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
         assert not list(one.data_dir.glob("hosts/h1/jobs/*/*.tar")), "it is in the store"
 
 
-async def test_a_program_that_fails_over_there_is_started_again_over_there(server: Sshd, tmp_path: Path) -> None:
+async def test_failed_program_is_restarted_on_the_host(server: Sshd, tmp_path: Path) -> None:
     code = """
 import json, os, sys
 starts = open("checkpoint/starts", "a+")
@@ -187,7 +185,7 @@ async def test_text_for_a_host_is_utf_8_whatever_its_locale(latin: Sshd, tmp_pat
 async def test_what_can_never_work_on_a_host_fails_with_the_reason(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.drivers.ssh.driver._texts", lambda folder: {"a\0b": ""})
+    monkeypatch.setattr("executors.drivers.ssh.driver._read_spec_files", lambda folder: {"a\0b": ""})
 
     async with site(server, tmp_path) as one:
         job = one.place("w1", program(GAMES))

@@ -17,9 +17,7 @@ from tests.executors.memory import eventually
 from tests.support.sshd import Sshd
 
 
-async def test_a_connection_that_is_cut_while_a_job_runs_is_made_again_and_the_job_never_knew(
-    server: Sshd, tmp_path: Path
-) -> None:
+async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", pulse(tmp_path / "go"))
         await one.says(job.job, "beat")
@@ -41,7 +39,7 @@ async def test_a_connection_that_is_cut_while_a_job_runs_is_made_again_and_the_j
         assert one.cluster.state.work["w1"].attempts == 1
 
 
-async def test_an_upload_that_is_cut_goes_on_over_the_next_connection(server: Sshd, tmp_path: Path) -> None:
+async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         data = os.urandom(6_000_000)
         digest = one.blobs.add(data)
@@ -54,7 +52,7 @@ async def test_an_upload_that_is_cut_goes_on_over_the_next_connection(server: Ss
         assert one.proxy.cuts == 1
 
 
-async def test_a_fetch_that_is_cut_goes_on_and_the_bytes_are_those_over_there(server: Sshd, tmp_path: Path) -> None:
+async def test_interrupted_fetch_resumes_and_matches_the_remote_file(server: Sshd, tmp_path: Path) -> None:
     code = """
 import hashlib, json, os
 data = os.urandom(6_000_000)

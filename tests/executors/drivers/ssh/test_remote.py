@@ -21,9 +21,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from executors.drivers.ssh.connection import programs
-from executors.drivers.ssh.driver import scan_of
-from executors.drivers.ssh.files import FileTransfer, checked_output, contiguous_bytes, mirrored_sizes, named_outputs
+from executors.drivers.ssh.connection import remote_module_sources
+from executors.drivers.ssh.driver import parse_nvidia_smi
+from executors.drivers.ssh.files import (
+    FileTransfer,
+    contiguous_bytes,
+    mirrored_sizes,
+    result_output_globs,
+    validate_output_path,
+)
 from executors.drivers.ssh.remote.files import Superseded, WrongDigest
 from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
 from executors.drivers.ssh.remote.jobs import Jobs
@@ -42,8 +48,8 @@ No devices were found, or other words
 """
 
 
-def test_what_nvidia_smi_prints_is_gpus_with_their_readings() -> None:
-    scan = scan_of(SMI, 64 * GIB)
+def test_nvidia_smi_output_is_parsed_into_gpus_and_readings() -> None:
+    scan = parse_nvidia_smi(SMI, 64 * GIB)
     assert [(gpu.uuid, gpu.name, gpu.memory_bytes >> 20) for gpu in scan.gpus] == [
         ("GPU-aa", "NVIDIA GeForce RTX 4090", 24564),
         ("GPU-bb", "NVIDIA GH200 480GB", 97871),
@@ -51,21 +57,21 @@ def test_what_nvidia_smi_prints_is_gpus_with_their_readings() -> None:
     assert scan.readings
     assert (scan.readings["GPU-aa"].used_bytes >> 20, scan.readings["GPU-aa"].utilization_percent) == (1024, 37)
     assert (scan.driver, scan.absent) == ("550.54.15", "")
-    empty = scan_of("", GIB)
+    empty = parse_nvidia_smi("", GIB)
     assert (empty.gpus, empty.readings, "nvidia-smi" in empty.absent) == ((), {}, True)
 
 
-def test_a_host_tells_devices_that_share_its_memory_lost_ones_and_a_broken_driver_apart() -> None:
+def test_shared_memory_gpus_lost_gpus_and_broken_drivers_are_distinguished() -> None:
     rest = "40, 50, 580.95"
-    shared = scan_of(f"GPU-b, NVIDIA GB10, [N/A], [N/A], {rest}", 128 * GIB)
+    shared = parse_nvidia_smi(f"GPU-b, NVIDIA GB10, [N/A], [N/A], {rest}", 128 * GIB)
     assert shared.gpus == (Gpu("GPU-b", "NVIDIA GB10", 128 * GIB),)
-    assert scan_of(f"GPU-b, T4, [Insufficient Permissions], [N/A], {rest}", GIB).gpus[0].fault == ""
-    assert "GPU is lost" in scan_of(f"GPU-b, T4, [GPU is lost], [GPU is lost], {rest}", GIB).gpus[0].fault
-    (gone,) = scan_of("No devices were found", GIB, shared.gpus).gpus
+    assert parse_nvidia_smi(f"GPU-b, T4, [Insufficient Permissions], [N/A], {rest}", GIB).gpus[0].fault == ""
+    assert "GPU is lost" in parse_nvidia_smi(f"GPU-b, T4, [GPU is lost], [GPU is lost], {rest}", GIB).gpus[0].fault
+    (gone,) = parse_nvidia_smi("No devices were found", GIB, shared.gpus).gpus
     assert (gone.name, "No devices were found" in gone.fault) == ("NVIDIA GB10", True)
-    assert scan_of("No devices were found", GIB).gpus == ()
+    assert parse_nvidia_smi("No devices were found", GIB).gpus == ()
     for words in ("GPU-1 is lost, x, 1, 1, 1, 1, 550", "NVIDIA-SMI has failed because it could not reach the driver"):
-        assert [(gpu.uuid, words in gpu.fault) for gpu in scan_of(words, GIB).gpus] == [("unseen", True)]
+        assert [(gpu.uuid, words in gpu.fault) for gpu in parse_nvidia_smi(words, GIB).gpus] == [("unseen", True)]
 
 
 @pytest.mark.parametrize("code", [0, 14])
@@ -77,28 +83,28 @@ def test_a_warning_of_nvidia_smi_after_its_answer_hides_no_device(
     program.write_text(f"#!/bin/sh\necho '{lines}'\nexit {code}\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert [gpu.uuid for gpu in scan_of(post.do_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
+    assert [gpu.uuid for gpu in parse_nvidia_smi(post.do_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
 
 
 @pytest.mark.parametrize("path", ["/etc/passwd", "../up", "out/../../x", "spec.json", "", "lib/x", "out/a\0b", "out"])
-def test_a_file_that_a_host_wants_to_put_elsewhere_is_refused(path: str) -> None:
+def test_output_path_outside_the_job_folder_is_rejected(path: str) -> None:
     with pytest.raises(OSError, match=re.escape(repr(path))):
-        checked_output(path)
+        validate_output_path(path)
 
 
 @pytest.mark.parametrize("path", ["out/games.npz", "out/a/b", "tree/x", "home/.cache/y"])
-def test_a_file_of_an_attempt_is_taken(path: str) -> None:
-    assert checked_output(path) == path
+def test_file_of_an_attempt_is_accepted(path: str) -> None:
+    assert validate_output_path(path) == path
 
 
 def test_outputs_that_a_result_names_are_patterns_that_fit_them_alone() -> None:
     outputs = [{"path": path, "kind": "games"} for path in ("a[1].bin", "deep/b*", "../c")]
     result = msgspec.json.encode({"counts": {}, "outputs": outputs})
-    assert named_outputs(result) == ["out/a[[]1].bin", "out/deep/b[*]"]
-    assert named_outputs(b"no json") == []
+    assert result_output_globs(result) == ["out/a[[]1].bin", "out/deep/b[*]"]
+    assert result_output_globs(b"no json") == []
 
 
-def test_a_file_that_was_broken_off_is_resumed_before_the_pieces_that_were_under_way() -> None:
+def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
     piece = 256 * 1024
     assert [contiguous_bytes(size) for size in (0, piece, 8 * piece, 9 * piece + 5, 20 * piece)] == [
         0,
@@ -110,7 +116,7 @@ def test_a_file_that_was_broken_off_is_resumed_before_the_pieces_that_were_under
 
 
 def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alone() -> None:
-    for name, text in programs().items():
+    for name, text in remote_module_sources().items():
         tree = ast.parse(text, name, feature_version=(3, 8))
         for node in ast.walk(tree):
             names = [a.name for a in node.names] if isinstance(node, ast.Import) else []
@@ -131,7 +137,7 @@ def test_frames_that_are_too_large_or_cut_off_end_the_conversation() -> None:
         assert read_frame(io.BytesIO(bad)) is None
 
 
-def test_bytes_that_are_not_those_of_their_name_are_thrown_away(post: HostServer, tmp_path: Path) -> None:
+def test_data_that_does_not_match_its_digest_is_discarded(post: HostServer, tmp_path: Path) -> None:
     post.inputs.do_put("a" * 64, 0, b"something else")
     with pytest.raises(WrongDigest):
         post.inputs.do_verify("a" * 64, 14)
@@ -159,7 +165,7 @@ def order(argv: list[str], folder: Path) -> dict[str, object]:
     return {"argv": argv, "env": env, "cwd": "/", "nice": 0, "grace_s": 1, "margin_s": 1, "max_log_bytes": 999}
 
 
-def test_a_start_that_is_asked_for_again_starts_nothing_more(post: HostServer, tmp_path: Path) -> None:
+def test_repeated_start_request_is_idempotent(post: HostServer, tmp_path: Path) -> None:
     post.do_claim(1, [])
     post.jobs.do_populate("w-1", [], "", "w", "", {"spec.json": "{}"}, {})
     folder = tmp_path / "root/jobs/w-1"
@@ -208,7 +214,7 @@ def test_a_database_is_copied_for_an_attempt_and_another_file_is_linked(post: Ho
     assert linked == {"games": False, "model": True}
 
 
-def test_inputs_that_no_attempt_uses_go_first_those_used_longest_ago(post: HostServer, tmp_path: Path) -> None:
+def test_unused_inputs_are_evicted_least_recently_used_first(post: HostServer, tmp_path: Path) -> None:
     files = tmp_path / "root/files"
     digests = [letter * 64 for letter in "abc"]
     for number, digest in enumerate(digests):
@@ -230,7 +236,7 @@ def test_the_server_program_ends_after_a_time_without_requests(tmp_path: Path) -
         assert process.wait(20) == -signal.SIGALRM
 
 
-def test_a_file_that_was_begun_anew_is_brought_from_its_start(post: HostServer, tmp_path: Path) -> None:
+def test_recreated_file_is_fetched_from_the_start(post: HostServer, tmp_path: Path) -> None:
     folder = tmp_path / "root/jobs/w-1"
     folder.mkdir()
     (folder / "stdout.log").write_text("short")
@@ -239,7 +245,7 @@ def test_a_file_that_was_begun_anew_is_brought_from_its_start(post: HostServer, 
     assert (answer["jobs"]["w-1"]["files"]["stdout.log"], body) == ((0, 5, 5), b"short")
 
 
-def test_what_goes_wrong_is_an_answer_and_no_end(tmp_path: Path) -> None:
+def test_error_is_returned_as_a_response_without_ending_the_server(tmp_path: Path) -> None:
     out = io.BytesIO()
     post = HostServer(str(tmp_path), out)
     for op in ("nonsense", "get", "hash"):
@@ -251,7 +257,7 @@ def test_what_goes_wrong_is_an_answer_and_no_end(tmp_path: Path) -> None:
         assert (answer[0]["id"], answer[0]["error"]) == (7, "OSError")
 
 
-def test_a_look_and_a_start_are_answered_while_every_slow_thread_is_busy(
+def test_poll_and_start_respond_while_all_slow_threads_are_busy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(signal, "alarm", lambda seconds: None)
@@ -287,7 +293,7 @@ def test_two_connections_do_not_make_one_folder_at_the_same_time(post: HostServe
     assert list((tmp_path / "root").glob("*.lock")) == []
 
 
-def test_a_late_repeat_does_not_furnish_an_attempt_that_has_started(post: HostServer, tmp_path: Path) -> None:
+def test_late_retry_does_not_prepare_an_attempt_that_has_started(post: HostServer, tmp_path: Path) -> None:
     folder = tmp_path / "root/jobs/w-1"
     folder.mkdir()
     (folder / "order.json").write_text("{}")
@@ -296,9 +302,7 @@ def test_a_late_repeat_does_not_furnish_an_attempt_that_has_started(post: HostSe
     assert (folder / "order.json").exists()
 
 
-def test_what_cannot_be_read_or_written_of_one_attempt_keeps_nothing_from_the_others(
-    post: HostServer, tmp_path: Path
-) -> None:
+def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tmp_path: Path) -> None:
     me = {"pid": os.getpid(), "ticks": process_control.start_ticks(os.getpid()), "lease": 7.0, "signal": ""}
     jobs = tmp_path / "root/jobs"
     (jobs / "w-1/progress.jsonl").mkdir(parents=True)
@@ -314,7 +318,7 @@ def test_what_cannot_be_read_or_written_of_one_attempt_keeps_nothing_from_the_ot
     assert (jobs / "w-3/lease").read_text() == "7.000\n"
 
 
-async def test_a_log_that_finds_no_room_here_is_not_brought_and_asked_for_again(tmp_path: Path) -> None:
+async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Path) -> None:
     async def nobody(op: str, body: bytes = b"", **fields: Any) -> Any:
         raise AssertionError(op)
 

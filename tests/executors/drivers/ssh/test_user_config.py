@@ -91,10 +91,10 @@ VARIANTS = {"apostrophe", "proxy with tilde", "proxy with equals sign", "Match f
     "name",
     [pytest.param(name, marks=pytest.mark.long("fleet")) if name in VARIANTS else name for name in CONFIGURATIONS],
 )
-async def test_what_ssh_reaches_is_reached(server: Sshd, tmp_path: Path, name: str) -> None:
+async def test_configurations_that_work_with_openssh_connect(server: Sshd, tmp_path: Path, name: str) -> None:
     target = configure(server, tmp_path, CONFIGURATIONS[name])
     await assert_both_log_in(target)
-    assert await login.shown_host_key(target) == server.host_key
+    assert await login.fetch_host_key(target) == server.host_key
 
 
 async def test_the_named_key_is_offered_before_those_of_the_agent(

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from executors.machine.gpu.grant import GpuGrant, GrantedGpus, cuda_order, parse_setting
-from executors.machine.gpu.nvml import UNSEEN, NvmlScanner
+from executors.machine.gpu.nvml import PLACEHOLDER_UUID, NvmlScanner
 from tests.executors.nvml import COMPILER, Driver
 
 A, B, C, D = "GPU-aa11", "GPU-aa22", "GPU-cc33", "GPU-dd44"
@@ -89,7 +89,7 @@ def test_indexes_of_different_models_follow_cudas_order_and_are_never_guessed(dr
     assert offered(granted(None, "0", cuda=(B, A))) == [A]
     assert offered(granted(B)) == [B]
     (placeholder,) = granted("0").scan().gpus
-    assert (placeholder.uuid, "CUDA_DEVICE_ORDER" in placeholder.fault) == (UNSEEN, True)
+    assert (placeholder.uuid, "CUDA_DEVICE_ORDER" in placeholder.fault) == (PLACEHOLDER_UUID, True)
 
 
 def test_indexes_count_only_devices_that_the_control_group_allows(driver: Driver, granted: Granted) -> None:
@@ -114,7 +114,7 @@ def test_the_index_of_a_lost_device_does_not_pass_to_another(driver: Driver, gra
         ("1", "0", []),
         ("None", None, []),
         ("", "0", []),
-        ("7,1", None, [B, UNSEEN]),
+        ("7,1", None, [B, PLACEHOLDER_UUID]),
     ],
 )
 def test_the_setting_narrows_the_grant_and_an_entry_without_a_device_is_a_fault(
@@ -126,7 +126,7 @@ def test_the_setting_narrows_the_grant_and_an_entry_without_a_device_is_a_fault(
 
 def test_a_broken_driver_is_reported_unless_no_gpu_was_granted(driver: Driver, granted: Granted) -> None:
     driver.plays("driver gone")
-    assert (offered(granted("0")), offered(granted(""))) == ([UNSEEN], [])
+    assert (offered(granted("0")), offered(granted(""))) == ([PLACEHOLDER_UUID], [])
 
 
 @pytest.mark.parametrize("text", ["-1", "0-3", "cuda:0", "all,1", "1.0", "GPU-"])

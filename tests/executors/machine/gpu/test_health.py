@@ -11,20 +11,20 @@ import pytest
 from executors.agent.context import AgentOptions
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu.health import (
-    FAILED_ITEMS,
+    MIN_FAILED_ITEMS,
     SLOW_SCANS,
-    Doubt,
     GpuFailure,
+    GpuSuspicion,
     SuspectGpus,
     devices_to_blame,
+    find_job_of_process,
     foreign_memory,
-    job_of,
     memory_of_jobs,
     reported_gpu,
     round_to_step,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
-from executors.machine.gpu.xids import CATALOG, DrainSpan, _numbers, advice
+from executors.machine.gpu.xids import CATALOG, DrainSpan, _parse_range, advice
 from executors.machine.host import metal
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
@@ -37,14 +37,14 @@ from tests.executors.nvml import Driver
 from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started, template
 
 
-def test_an_xid_is_a_doubt_at_once_until_the_cluster_knows() -> None:
+def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
     suspects = SuspectGpus()
     suspects.event("GPU-0", 79)
-    assert suspects.doubts["GPU-0"].reason.startswith("xid 79: ")
-    assert advice(79).text in suspects.doubts["GPU-0"].reason
+    assert suspects.suspicions["GPU-0"].reason.startswith("xid 79: ")
+    assert advice(79).text in suspects.suspicions["GPU-0"].reason
     suspects.drained("GPU-0")
     suspects.drained("GPU-0")
-    assert suspects.doubts == {}
+    assert suspects.suspicions == {}
 
 
 @pytest.mark.parametrize(
@@ -62,38 +62,38 @@ def test_an_xid_drains_a_gpu_when_nvidia_says_that_it_needs_more_than_a_new_star
     for xid in xids:
         suspects = SuspectGpus()
         suspects.event("GPU-0", xid)
-        assert [doubt.until_lifted for doubt in suspects.doubts.values()] == {
+        assert [doubt.until_lifted for doubt in suspects.suspicions.values()] == {
             DrainSpan.NONE: [],
             DrainSpan.FOR_A_WHILE: [False],
             DrainSpan.UNTIL_LIFTED: [True],
         }[drain], xid
 
 
-def test_a_lesser_doubt_does_not_take_the_place_of_a_greater_one() -> None:
+def test_less_severe_suspicion_does_not_replace_a_more_severe_one() -> None:
     suspects = SuspectGpus()
     suspects.event("GPU-0", 54)
     suspects.event("GPU-0", 79)
     suspects.blame({"GPU-0": "cuda"})
     for _ in range(SLOW_SCANS):
-        suspects.clocks("GPU-0", "power brake")
-    assert suspects.doubts["GPU-0"].until_lifted
+        suspects.record_clocks("GPU-0", "power brake")
+    assert suspects.suspicions["GPU-0"].until_lifted
 
 
 def test_every_xid_has_one_advice() -> None:
-    listed = [xid for _, _, numbers in CATALOG for part in numbers.split() for xid in _numbers(part)]
+    listed = [xid for _, _, numbers in CATALOG for part in numbers.split() for xid in _parse_range(part)]
     assert len(listed) == len(set(listed))
 
 
-def test_slow_clocks_are_a_doubt_when_they_last() -> None:
+def test_sustained_clock_throttling_marks_a_gpu_suspect() -> None:
     suspects = SuspectGpus()
     for _ in range(SLOW_SCANS - 1):
-        suspects.clocks("GPU-0", "power brake")
-    suspects.clocks("GPU-0", "")
+        suspects.record_clocks("GPU-0", "power brake")
+    suspects.record_clocks("GPU-0", "")
     for _ in range(SLOW_SCANS - 1):
-        suspects.clocks("GPU-0", "power brake")
-    assert not suspects.doubts
-    suspects.clocks("GPU-0", "power brake")
-    assert "power brake" in suspects.doubts["GPU-0"].reason
+        suspects.record_clocks("GPU-0", "power brake")
+    assert not suspects.suspicions
+    suspects.record_clocks("GPU-0", "power brake")
+    assert "power brake" in suspects.suspicions["GPU-0"].reason
 
 
 def grant(work: str, gpus: tuple[str, ...] = ("gpu0",), at_ms: int = 5_000) -> Job:
@@ -105,22 +105,24 @@ def grant(work: str, gpus: tuple[str, ...] = ("gpu0",), at_ms: int = 5_000) -> J
 
 def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compared() -> None:
     suspects = SuspectGpus()
-    for n in range(FAILED_ITEMS):
-        assert not suspects.to_compare()
+    for n in range(MIN_FAILED_ITEMS):
+        assert not suspects.failures_to_check()
         suspects.ended(grant(f"w{n}", ("gpu0", "gpu1")), "run", succeeded=False, over_cuda=True)
         suspects.ended(grant("by", ("gpu1",)), "run", succeeded=True, over_cuda=False)
         suspects.ended(grant("stopped"), "run", succeeded=False, over_cuda=False)
-    assert suspects.to_compare() == {"gpu0": tuple(GpuFailure(f"w{n}", "run", 5_000) for n in range(FAILED_ITEMS))}
-    assert not suspects.doubts
+    assert suspects.failures_to_check() == {
+        "gpu0": tuple(GpuFailure(f"w{n}", "run", 5_000) for n in range(MIN_FAILED_ITEMS))
+    }
+    assert not suspects.suspicions
     suspects.blame({"gpu0": "cuda: it"})
-    assert (suspects.doubts, suspects.to_compare()) == ({"gpu0": Doubt("cuda: it")}, {})
+    assert (suspects.suspicions, suspects.failures_to_check()) == ({"gpu0": GpuSuspicion("cuda: it")}, {})
 
 
 def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:
     suspects = SuspectGpus()
     for _ in range(10):
         suspects.ended(grant("w"), "run", succeeded=False, over_cuda=True)
-    assert not suspects.to_compare()
+    assert not suspects.failures_to_check()
 
 
 def fleet() -> Cluster:
@@ -189,12 +191,12 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
     async with agent(tmp_path / "n", options=looking, gpus=NvmlScanner()) as one:
         cluster, suspects = one.cluster, one.agent.node.suspects
         cluster.setting("template/broken", program(BROKEN))
-        for n in range(FAILED_ITEMS):
+        for n in range(MIN_FAILED_ITEMS):
             cluster.add(f"w{n}", "broken", needs=Needs(gpus=1))
             job = cluster.place(f"w{n}", "n1", ("GPU-0",))
             await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
             assert cluster.state.jobs[job.job].error_class == "user"
-        await eventually(suspects.to_compare)
+        await eventually(suspects.failures_to_check)
         assert not cluster.state.peers["n1"].gpu_drains
         cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),))))
         cluster.add("well", "broken", needs=Needs(gpus=1))
@@ -225,7 +227,7 @@ def reading(used: int, *programs: tuple[int, int | None]) -> GpuReading:
         (reading(30), False, 30),
     ],
 )
-def test_memory_of_strangers_is_told_from_ours(look: GpuReading, busy: bool, foreign: int) -> None:
+def test_foreign_memory_is_distinguished_from_job_memory(look: GpuReading, busy: bool, foreign: int) -> None:
     assert foreign_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
 
 
@@ -240,7 +242,7 @@ def test_memory_of_strangers_is_told_from_ours(look: GpuReading, busy: bool, for
         (reading(9), 9, [], {}),
     ],
 )
-def test_memory_is_told_by_job_where_that_is_known(
+def test_memory_is_attributed_to_jobs_where_possible(
     look: GpuReading, foreign: int, holders: list[str], jobs: dict[str, int]
 ) -> None:
     found = memory_of_jobs(look, foreign * GIB, holders, lambda pid: {1: "a", 3: "b"}.get(pid, ""))
@@ -258,19 +260,19 @@ def test_what_an_attempt_started_is_ours_however_deep_and_whatever_its_environme
         assert program.stdout is not None
         pid = int(program.stdout.readline())
         assert pid != program.pid
-        assert job_of(pid, tmp_path / "jobs") == "w.1"
-        assert not job_of(pid, tmp_path / "job")
-        assert not job_of(pid, tmp_path / "other")
+        assert find_job_of_process(pid, tmp_path / "jobs") == "w.1"
+        assert not find_job_of_process(pid, tmp_path / "job")
+        assert not find_job_of_process(pid, tmp_path / "other")
         program.communicate("\n", timeout=20)
-    assert not job_of(pid, tmp_path / "jobs")
+    assert not find_job_of_process(pid, tmp_path / "jobs")
 
 
-def test_coarse_steps_are_told_again_only_when_a_value_has_really_moved() -> None:
+def test_quantized_values_are_reported_only_after_a_real_change() -> None:
     assert [round_to_step(50, now, 25) for now in (38, 50, 62, 63, 0, 100)] == [50, 50, 50, 75, 0, 100]
     assert [round_to_step(50, now, 25, up=False) for now in (62, 74, 100)] == [50, 50, 100]
 
 
-def test_the_cluster_is_told_of_a_device_in_steps_and_never_of_more_strangers_than_memory() -> None:
+def test_gpu_report_is_quantized_and_foreign_memory_is_bounded() -> None:
     gpu = Gpu("GPU-0", "x", 8 * GIB)
     first = reported_gpu(gpu, reading(2), int(1.6 * GIB), None)
     assert (first.foreign_bytes, first.busy_percent, first.temperature_c) == (2 * GIB, 50, 50)

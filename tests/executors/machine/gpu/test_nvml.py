@@ -13,7 +13,15 @@ import pynvml
 import pytest
 
 from executors.machine import host
-from executors.machine.gpu.nvml import HUNG, RECOVERIES, SLOWDOWNS, GpuReading, NvmlScanner, Scan, TimeLimitedScanner
+from executors.machine.gpu.nvml import (
+    HUNG_DRIVER_FAULT,
+    RECOVERY_DESCRIPTIONS,
+    SLOWDOWNS,
+    GpuReading,
+    NvmlScanner,
+    Scan,
+    TimeLimitedScanner,
+)
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
@@ -81,8 +89,8 @@ def test_a_reading_has_load_heat_power_errors_slow_clocks_and_programs(driver: D
 
 FAULTS = [
     ("ecc=3", ""),  # Contained or old errors; the recovery action shows when they matter.
-    ("recovery=1", f"recovery: .*{RECOVERIES[1]}"),
-    ("recovery=2", f"recovery: .*{RECOVERIES[2]}"),
+    ("recovery=1", f"recovery: .*{RECOVERY_DESCRIPTIONS[1]}"),
+    ("recovery=2", f"recovery: .*{RECOVERY_DESCRIPTIONS[2]}"),
     ("recovery=99", "recovery: .*99"),
     ("margin=-8", "temperature: "),
     ("margin=-7", ""),
@@ -124,7 +132,7 @@ def test_a_device_that_falls_off_the_bus_is_still_named_and_comes_back_after_its
     assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
 
 
-def test_a_device_that_was_never_seen_whole_is_named_by_its_place(driver: Driver, gpus: NvmlScanner) -> None:
+def test_device_that_was_never_readable_is_named_by_its_position(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0 lost=1")
     assert fault_kinds(gpus.scan()) == {"index-0": "lost"}
 
@@ -159,7 +167,7 @@ def test_a_machine_without_a_driver_has_no_gpus_and_says_why(
     assert str(pynvml.NVMLError(pynvml.NVML_ERROR_LIBRARY_NOT_FOUND)) in scan.absent
 
 
-def test_a_critical_event_is_told_once(driver: Driver, gpus: NvmlScanner) -> None:
+def test_critical_event_is_reported_once(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0")
     gpus.scan()  # The first scan only subscribes to events.
     driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=79 number=1")
@@ -225,7 +233,7 @@ def test_a_machine_all_of_whose_devices_are_somebody_elses_says_so(driver: Drive
     assert re.match(r"driver: .*\b2\b", faults(gpus.scan())["unseen"])
 
 
-def test_a_function_that_nvml_has_no_more_is_replaced_or_said_once(
+def test_removed_nvml_function_has_a_fallback_or_is_reported_once(
     driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def gone(*_: object) -> None:
@@ -268,7 +276,7 @@ def test_a_driver_that_can_answer_next_to_nothing_still_shows_its_devices(
     assert gpus.scan().gpus == (Gpu("GPU-0", "NVIDIA_GB10", host.memory_bytes()),)
 
 
-def test_a_divided_device_is_offered_by_its_parts_and_lost_with_them(
+def test_mig_device_is_offered_and_lost_as_its_instances(
     driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("executors.machine.gpu.nvml.MIN_SESSION_S", 0.0)
@@ -331,7 +339,7 @@ def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> Non
     hanging.may_answer.clear()
     for _ in range(2):
         scan = patient.scan()
-        assert (faults(scan), scan.readings) == ({"GPU-0": HUNG}, {})
+        assert (faults(scan), scan.readings) == ({"GPU-0": HUNG_DRIVER_FAULT}, {})
     patient.close()
     assert not hanging.closed
     hanging.may_answer.set()
@@ -344,7 +352,7 @@ def test_a_driver_that_hangs_from_the_first_moment_keeps_no_node_from_starting()
     hanging = Hanging()
     hanging.may_answer.clear()
     scan = TimeLimitedScanner(hanging, 0.0).scan()
-    assert (faults(scan), scan.absent) == ({"unseen": HUNG}, HUNG)
+    assert (faults(scan), scan.absent) == ({"unseen": HUNG_DRIVER_FAULT}, HUNG_DRIVER_FAULT)
     hanging.may_answer.set()
 
 

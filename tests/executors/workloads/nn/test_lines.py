@@ -33,7 +33,7 @@ def counted(player: ReferencePlayer) -> Counter[tuple[int, int, int]]:
 
 
 @pytest.mark.parametrize("key", ["connect4_2p", "square8_4p", "hex8_3p", "square19_2p", "hexagonal_3p"])
-def test_a_free_cell_is_told_the_lines_through_it_that_one_seat_can_still_complete(key: str) -> None:
+def test_free_cell_features_count_the_lines_a_player_can_still_complete(key: str) -> None:
     game, player, rng = games.load(key), ReferencePlayer(key), random.Random(1)
     planes, state, kinds = net.LinePlanes(LineTables.of(game)), game.start(1), set()
     while not player.done and len(player.discs) < 60:

@@ -36,7 +36,7 @@ def test_a_saved_model_plays_as_before(tmp_path: Path, key: str) -> None:
         assert torch.equal(mine, theirs)
 
 
-def test_a_model_of_release_0_1_stays_one_that_it_reads(tmp_path: Path) -> None:
+def test_model_of_release_0_1_stays_readable_by_that_release(tmp_path: Path) -> None:
     game = games.load("connect4_2p")
     path = tmp_path / "model.pt"
     net.save(path, net.untrained(game, NetSpec(game.key, 8, 1, rows=False), 1), 0)
@@ -48,7 +48,7 @@ def test_a_model_of_release_0_1_stays_one_that_it_reads(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("words", "more"), [([], {}), (["--lines", "on"], {"lines": True})])
-def test_only_a_first_model_with_lines_says_what_earlier_releases_do_not_know(
+def test_only_models_with_line_features_use_the_newer_format(
     tmp_path: Path, words: list[str], more: dict[str, bool]
 ) -> None:
     assert init.main(["--config", "hex8_3p", "--job-dir", str(tmp_path), *words], StopSignal()) == 0
@@ -70,7 +70,7 @@ def test_making_a_net_leaves_the_global_random_state_alone() -> None:
     assert torch.equal(before, torch.random.get_rng_state())
 
 
-def test_files_that_are_no_model_of_the_game_are_named(tmp_path: Path) -> None:
+def test_files_that_are_not_models_of_the_game_are_reported(tmp_path: Path) -> None:
     game = games.load("connect4_2p")
     path = tmp_path / "model.pt"
     with pytest.raises(WorkloadError, match=f"{path}.*{os.strerror(errno.ENOENT)}"):

@@ -62,7 +62,7 @@ async def bracket(client: httpx.AsyncClient, name: str = "cup") -> Any:
     return (await client.get("/tournament/bracket", params={"tournament_id": name})).json()
 
 
-async def test_players_are_found_by_what_people_call_them(client: httpx.AsyncClient) -> None:
+async def test_players_are_resolved_by_display_name(client: httpx.AsyncClient) -> None:
     started = await start(client, f"champion, {DIGEST[:8].upper()},g2@gumbel-mcts:64 ,random")
     assert started["players"] == [FIRST, SECOND, f"{DIGEST}@gumbel-mcts:64", "random"]
     assert started["status"] == "running"
@@ -71,9 +71,7 @@ async def test_players_are_found_by_what_people_call_them(client: httpx.AsyncCli
     assert [*(await bracket(client))["names"].values()] == ["g1", "g2", "g2@gumbel-mcts:64", "random"]
 
 
-async def test_what_a_branch_has_learnt_plays_under_the_name_of_the_branch(
-    client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
+async def test_branch_model_plays_under_the_branch_name(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     branch, learnt = f"{CONFIG}.morning", "e" * 64
     replica.run(StartBranches((BranchSpec(branch, CONFIG, "morning"),)))
     replica.run(RegisterArtifact(learnt, 5, "model", branch, "node-a"))
@@ -305,7 +303,7 @@ async def test_two_versions_of_the_code_are_compared_with_one_model(
         ("g1@version:77", 404, "77"),
     ],
 )
-async def test_a_version_of_the_code_meets_versions_alone(
+async def test_code_version_can_only_play_other_code_versions(
     client: httpx.AsyncClient, other: str, status: int, value: str
 ) -> None:
     words = {"model_a": "g2@version:previous", "model_b": other}

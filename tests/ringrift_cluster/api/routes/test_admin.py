@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from executors.machine.gpu.health import Telemetry
 from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Services, ShutdownOrder
+from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.examples import GPU, PEER
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.compat.paths import GONE
+from ringrift_cluster.compat.paths import REMOVED_PATHS
 from statemachine import settings as st
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import encode_command
@@ -44,7 +44,7 @@ PEER_OF_THE_NEXT_RELEASE = JoinPeer(
 SHIPPED = Path(__file__).parents[4] / "deploy" / "templates"
 
 
-async def test_a_shutdown_is_begun_and_answered(client: httpx.AsyncClient, orders: list[ShutdownOrder]) -> None:
+async def test_a_shutdown_is_begun_and_answered(client: httpx.AsyncClient, orders: list[ShutdownRequest]) -> None:
     without_body = await client.post("/admin/shutdown")
     assert without_body.status_code == 202
     assert without_body.json()["node_id"] == "a"
@@ -118,7 +118,7 @@ async def test_the_metrics_show_each_gpu_of_this_node_in_full(services: Services
     assert 'used_bytes{gpu="GPU-1"}' not in text
 
 
-async def test_a_live_node_is_not_forgotten_before_it_is_drained_and_silent(
+async def test_live_node_is_removed_only_when_drained_and_unreachable(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     assert (await client.post("/admin/peers/remove", json={"node_id": "gpu-1"})).status_code == 409
@@ -216,7 +216,7 @@ async def test_a_config_with_an_engine_that_its_program_does_not_play_is_refused
     assert (await client.put("/settings/config/hex8_2p", json={"value": config})).is_success
 
 
-async def test_a_setting_needs_its_feature_level_only_where_it_says_something_new(
+async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def put(value: object) -> httpx.Response:
@@ -361,8 +361,8 @@ async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
     assert (await client.post("/models/promote", json=body)).json()["result"]["model"] == DIGEST
 
 
-@pytest.mark.parametrize("path", GONE)
-async def test_paths_of_the_old_protocol_say_what_took_their_place(path: str, client: httpx.AsyncClient) -> None:
+@pytest.mark.parametrize("path", REMOVED_PATHS)
+async def test_removed_paths_report_their_replacement(path: str, client: httpx.AsyncClient) -> None:
     real = re.sub(r"\{\w+(:any)?\}", "x", path)
     for method in ("GET", "POST"):
         if (method, path) == ("POST", "/work/claim"):
@@ -377,7 +377,9 @@ async def test_a_path_that_is_gone_hides_none_that_is_served(client: httpx.Async
     taken = await client.post("/work/claim", json={"peer": "nobody", "claim": "c"})
     assert taken.status_code != 410
     paths = [endpoint.template for endpoint in ENDPOINTS]
-    shadows = [re.compile(re.sub(r"\\\{\w+(:any)?\\\}", ".+", re.escape(gone))) for gone in GONE if "{" in gone]
+    shadows = [
+        re.compile(re.sub(r"\\\{\w+(:any)?\\\}", ".+", re.escape(gone))) for gone in REMOVED_PATHS if "{" in gone
+    ]
     assert [path for path in paths for shadow in shadows if shadow.fullmatch(path)] == []
 
 
@@ -409,7 +411,7 @@ async def test_commands_are_proposed_as_bytes(client: httpx.AsyncClient, replica
         ),
     ],
 )
-async def test_what_the_law_could_not_decode_never_reaches_the_log(
+async def test_undecodable_command_is_not_appended_to_the_log(
     content: bytes, said: str, client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
@@ -469,7 +471,7 @@ async def test_bodies_and_headers_are_bounded(services: Services) -> None:
         assert (wide.status_code, wide.json()["code"]) == (431, "headers_too_large")
 
 
-async def test_a_template_the_executor_could_not_fill_is_refused_at_the_door(client: httpx.AsyncClient) -> None:
+async def test_template_that_cannot_be_rendered_is_rejected(client: httpx.AsyncClient) -> None:
     answer = await client.put("/settings/template/broken", json={"value": {"argv": ["python", "{not a name"]}})
     assert answer.status_code == 400
     assert "argv" in answer.json()["detail"]

@@ -21,7 +21,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.relay.protocol import BEAT, AnswerHead, encode_frame, encode_message
+from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME, AnswerHead, encode_frame, encode_message
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import PeerFacts
@@ -67,7 +67,7 @@ async def test_a_file_is_served_in_ranges_and_described_by_head(client: httpx.As
     )
 
 
-async def test_what_a_node_sends_keeps_to_its_rate(client: httpx.AsyncClient, services: Services) -> None:
+async def test_downloads_respect_the_rate_limit(client: httpx.AsyncClient, services: Services) -> None:
     taken: list[int] = []
 
     class Counted(RateLimiter):
@@ -80,7 +80,7 @@ async def test_what_a_node_sends_keeps_to_its_rate(client: httpx.AsyncClient, se
     assert sum(taken) == len(BODY)
 
 
-async def test_bytes_that_are_not_the_digests_are_refused_and_leave_nothing(
+async def test_upload_with_digest_mismatch_is_rejected_and_discarded(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica, tmp_path: Path
 ) -> None:
     before = replica.machine.index
@@ -133,7 +133,7 @@ async def test_a_file_comes_in_pieces_that_must_fit(
     assert (await client.get(f"{url}/upload")).json() == {"received_bytes": 0, "stored": True}
 
 
-async def test_wrong_pieces_leave_nothing_and_spoil_nobody_elses(
+async def test_invalid_chunks_are_discarded_without_affecting_other_uploads(
     client: httpx.AsyncClient, services: Services, tmp_path: Path
 ) -> None:
     headers = {"content-range": f"bytes 0-{len(BODY) - 1}/{len(BODY)}"}
@@ -148,7 +148,7 @@ async def test_wrong_pieces_leave_nothing_and_spoil_nobody_elses(
     assert services.files.uploads.received(DIGEST, "another") == 0
 
 
-async def test_files_that_their_senders_gave_up_take_nobodys_place(tmp_path: Path) -> None:
+async def test_abandoned_uploads_do_not_block_new_uploads(tmp_path: Path) -> None:
     uploads = UploadReceiver(BlobStore(tmp_path), most=2)
 
     async def piece() -> AsyncIterator[bytes]:
@@ -204,7 +204,7 @@ async def test_a_file_that_is_elsewhere_names_its_holders(client: httpx.AsyncCli
 
 
 @pytest.mark.parametrize("name", ["short", "Z" * 64, DIGEST.upper()])
-async def test_what_is_no_digest_is_refused(name: str, client: httpx.AsyncClient) -> None:
+async def test_invalid_digest_is_rejected(name: str, client: httpx.AsyncClient) -> None:
     for answer in (await client.get(f"/artifacts/{name}"), await client.put(f"/artifacts/{name}", content=b"x")):
         assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
 
@@ -242,7 +242,10 @@ async def test_a_log_on_another_node_is_fetched_from_there(
 
         async def answer() -> AsyncIterator[bytes]:
             yield (
-                encode_message(AnswerHead(200, "text/plain")) + BEAT + encode_frame(b"from ") + encode_frame(b"afar\n")
+                encode_message(AnswerHead(200, "text/plain"))
+                + KEEPALIVE_FRAME
+                + encode_frame(b"from ")
+                + encode_frame(b"afar\n")
             )
 
         return httpx.Response(200, content=answer())
@@ -279,9 +282,7 @@ async def test_a_node_that_does_not_answer_for_its_log_is_named(
     assert (unknown.status_code, unknown.json()["code"]) == (404, "not_found")
 
 
-async def test_without_a_store_of_its_own_each_face_shows_its_own_files(
-    client: httpx.AsyncClient, services: Services
-) -> None:
+async def test_each_app_without_a_store_serves_its_own_files(client: httpx.AsyncClient, services: Services) -> None:
     services.files.blobs.add(BODY)
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://other") as other:

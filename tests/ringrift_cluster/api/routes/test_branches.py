@@ -99,7 +99,7 @@ async def test_a_cluster_of_an_earlier_level_says_which_one_has_branches(client:
         ({"changes": {}}, ""),
     ],
 )
-async def test_what_cannot_be_is_refused_and_nothing_starts(
+async def test_invalid_branch_is_rejected_and_nothing_starts(
     client: httpx.AsyncClient, replica: MemoryReplica, body: dict[str, Any], said: str
 ) -> None:
     answer = await start(client, **body)

@@ -39,9 +39,7 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
     assert (await client.get("/costs")).json()["hours"] == 2 / 60, "what is older is deleted"
 
 
-async def test_what_was_spent_stands_beside_what_the_champions_gained(
-    client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
+async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     assert (await client.get("/costs")).json()["elo"] == {}
     better = "be" * 32
     train(replica, 2, better)

@@ -31,7 +31,7 @@ async def test_nothing_but_files_of_this_node_may_run(client: httpx.AsyncClient)
     assert "unsafe" not in policy
 
 
-async def test_what_a_browser_has_is_not_sent_again(client: httpx.AsyncClient) -> None:
+async def test_cached_files_are_not_sent_again(client: httpx.AsyncClient) -> None:
     first = await client.get("/dashboard/main.js")
     again = await client.get("/dashboard/main.js", headers={"if-none-match": first.headers["etag"]})
     assert (again.status_code, again.content) == (304, b"")

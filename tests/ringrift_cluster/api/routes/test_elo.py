@@ -91,9 +91,7 @@ async def test_the_history_of_champions_stays_short_and_keeps_the_first_and_the_
         assert most == 1 or found[0] == champions[0]
 
 
-async def test_pages_that_ask_together_have_the_ratings_fitted_once(
-    client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_requests_fit_ratings_once(client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     fits = []
     monkeypatch.setattr(ratings, "rankings", lambda *given: fits.append(given) or rankings(*given))
     paths = ("/elo/history", "/elo/history?champions=true", "/elo/rankings", "/elo/history?most=1")

@@ -35,7 +35,7 @@ def add(replica: MemoryReplica, *names: str) -> None:
     replica.run(*(AddWork(work=name, work_type="export") for name in names))
 
 
-async def test_without_a_wait_the_ring_is_answered_as_it_is(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_request_without_wait_returns_buffered_events(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     answer = await client.get("/events")
     assert answer.headers["content-type"] == "application/x-ndjson"
     seen = lines(answer)
@@ -129,7 +129,7 @@ async def test_events_are_found_by_the_type_and_the_config_of_work(
         ("kinds=TRAINING_FAILED", RAISE_LEVEL),
     ],
 )
-async def test_what_no_event_can_match_is_refused_at_once(client: httpx.AsyncClient, asked: str, words: str) -> None:
+async def test_filter_that_cannot_match_is_rejected(client: httpx.AsyncClient, asked: str, words: str) -> None:
     answer = await client.get(f"/events?follow=true&{asked}")
     assert answer.is_client_error
     assert words in answer.json()["detail"]
@@ -205,9 +205,7 @@ async def test_a_reader_that_fell_behind_the_ring_is_told_what_it_missed(
     assert [event["key"] for event in kept] == [f"e-{n}" for n in range(15, 20)]
 
 
-async def test_who_asks_for_a_longer_time_than_is_kept_is_told_what_is_lost(
-    client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
+async def test_request_beyond_retention_reports_the_gap(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     day = {"max_age_seconds": 86_400}
     assert lines(await client.get("/events", params=day)) == lines(await client.get("/events"))
     replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from executors.agent.interactive.show import NotShown, TooMany
+from executors.agent.interactive.show import NotShown, TooManyShowRequests
 from executors.engines.positions import Position
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
@@ -37,7 +37,7 @@ async def test_files_of_a_config_come_newest_first_page_by_page(client: httpx.As
     ("raised", "status", "code", "said"),
     [
         (NotShown("reader-crashed"), 422, "not_shown", "reader-crashed"),
-        (TooMany("16-readers"), 429, "busy", "16-readers"),
+        (TooManyShowRequests("16-readers"), 429, "busy", "16-readers"),
         (TimeoutError(), 503, "saturated", ""),
     ],
 )
@@ -53,7 +53,7 @@ async def test_a_game_that_is_not_shown_says_why(
     assert said in answer.json()["detail"]
 
 
-async def test_a_file_that_is_no_file_of_games_is_not_read(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_non_game_file_is_not_read(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     replica.run(RegisterArtifact(digest(7), 9, "model", "hex8_2p", "gpu-1"))
     for name, status in ((digest(7), 404), (digest(8), 404), ("x", 400)):
         assert (await client.get(f"/games/{name}")).status_code == status

@@ -11,7 +11,7 @@ from tests.support.memory_replica import MemoryReplica
 pytestmark = pytest.mark.anyio
 
 
-async def test_pages_of_running_jobs_lead_to_each_once_while_others_begin(
+async def test_pagination_lists_each_job_once_while_new_jobs_start(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     def begin(number: int) -> None:

@@ -70,7 +70,7 @@ async def test_a_repeated_request_makes_a_model_again_once(client: httpx.AsyncCl
     assert shown["names"] == {OTHER: "g3"}
 
 
-async def test_what_has_changed_since_a_training_is_told_to_who_repeats_it(
+async def test_reproducing_a_model_reports_changes_since_its_training(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     await client.post(

@@ -23,7 +23,7 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Format, Scope
-from statemachine.work.project_versions import LISTED
+from statemachine.work.project_versions import MAX_LISTED_VERSIONS
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.memory_replica import MemoryReplica
 
@@ -53,7 +53,7 @@ async def selected(client: httpx.AsyncClient, version: str, project: str = "") -
 
 
 @pytest.mark.usefixtures("newest")
-async def test_a_new_version_is_selected_and_any_name_of_an_old_one_goes_back(client: httpx.AsyncClient) -> None:
+async def test_new_version_is_selected_and_old_one_is_restored_by_any_name(client: httpx.AsyncClient) -> None:
     first, second, third = [await added(client, one.encode(), commit=one) for one in COMMITS]
     changed = await added(client, b"changed", commit=COMMITS[0], clean=False)
     [project] = (await client.get("/projects")).json()["projects"]
@@ -96,10 +96,10 @@ async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClie
         AddWork("w", "selfplay", template="play", priority=99),
         ClaimWork("c", "worker", work_types=("selfplay",)),
     )
-    for number in range(LISTED + 1):
+    for number in range(MAX_LISTED_VERSIONS + 1):
         last = await added(client, b"%d" % number)
     [project] = (await client.get("/projects")).json()["projects"]
-    assert len(project["versions"]) == LISTED
+    assert len(project["versions"]) == MAX_LISTED_VERSIONS
     assert project["templates"] == ["play"]
     oldest = project["versions"][-1]
     assert (oldest["version"]["digest"], oldest["running"], oldest["jobs"]) == (first, 1, ["w.1"])
@@ -116,10 +116,10 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     first, second = await added(client, b"first"), await added(client, b"second")
     players = tuple(version_players.player(DIGEST, version) for version in (first, second))
     replica.run(StartPlan("code", "hex8_2p", Format.FIXED, players, games=100))
-    for number in range(LISTED):
+    for number in range(MAX_LISTED_VERSIONS):
         await added(client, b"%d" % number)
     project = replica.machine.state.projects()["othello"]
-    assert len(project.versions) == LISTED
+    assert len(project.versions) == MAX_LISTED_VERSIONS
     assert [project.versions[place].digest for place in (0, 1)] == [first, second]
     replica.run(EndPlan("code", "cancelled", "enough"))
     await added(client, b"last")

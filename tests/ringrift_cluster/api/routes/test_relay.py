@@ -27,7 +27,7 @@ from executors.tracking.recorder import LossRecorder, run_folder
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
-from ringrift_cluster.api.context import Files, Process, Services, ShutdownOrder
+from ringrift_cluster.api.context import Files, Process, Services, ShutdownRequest
 from ringrift_cluster.api.examples import PEER
 from ringrift_cluster.api.forward import with_deadline
 from ringrift_cluster.cli.app import app as commands
@@ -39,7 +39,7 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.protocol import AnswerHead, RelayedCaller
 from ringrift_cluster.relay.server import TunnelServer
-from ringrift_cluster.security.secret_text import hash_of
+from ringrift_cluster.security.secret_text import hash_secret
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
@@ -72,12 +72,12 @@ def peopled(replica: MemoryReplica) -> MemoryReplica:
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c", peer="f1", work_types=("export",)),
         ChangeSetting("template/true", settings_codec.encode(Template(argv=("{python}", "-c", PROGRAM)))),
-        *(CreateToken(s, s, hash_of(f"{s}-secret"), "f1" if s is Scope.NODE else "") for s in Scope),
+        *(CreateToken(s, s, hash_secret(f"{s}-secret"), "f1" if s is Scope.NODE else "") for s in Scope),
     )
     return replica
 
 
-def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownOrder]) -> Services:
+def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownRequest]) -> Services:
     return Services(
         replica=replica,
         heartbeats=DirectHeartbeats(replica),
@@ -94,7 +94,7 @@ class Pair:
 
     voter: Services
     follower: Services
-    orders: list[ShutdownOrder]
+    orders: list[ShutdownRequest]
     url: str
     client: httpx.AsyncClient
     channel: TunnelClient
@@ -123,7 +123,7 @@ async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     # Each side detects a disconnection when it sends a keepalive.
     for module in ("asgi_request", "client", "server"):
         monkeypatch.setattr(f"ringrift_cluster.relay.{module}.BEAT_S", 0.1)
-    orders: list[ShutdownOrder] = []
+    orders: list[ShutdownRequest] = []
     voter = face(peopled(MemoryReplica()), tmp_path / "a", [])
     voter.links.tunnel_server = TunnelServer(voter.new_id)
     follower = face(peopled(MemoryReplica("f1")), tmp_path / "f1", orders)
@@ -225,7 +225,7 @@ async def test_a_node_tells_any_other_what_jobs_take_of_its_gpus(pair: Pair) -> 
     assert (told["gpu"], told["used_bytes"], told["foreign_bytes"], told["jobs"]) == ("GPU-0", 12, 3, {"far.1": 9})
 
 
-async def test_a_follower_of_a_log_that_goes_away_lets_the_node_go_too(pair: Pair) -> None:
+async def test_log_client_disconnect_closes_the_relayed_request(pair: Pair) -> None:
     pair.log("one\n", ended=False)
     async with pair.client.stream(
         "GET", "/jobs/far.1/log", params={"follow": "true"}, headers=bearer("read")
@@ -238,8 +238,8 @@ async def test_a_follower_of_a_log_that_goes_away_lets_the_node_go_too(pair: Pai
     await pair.until(lambda: not pair.voter.links.tunnel_server.open_requests)  # type: ignore[union-attr]
 
 
-async def test_a_log_that_breaks_off_for_good_does_not_look_whole(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringrift_cluster.api.routes.jobs.RESUME_S", 0.1)
+async def test_interrupted_log_does_not_appear_complete(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringrift_cluster.api.routes.jobs.RESUME_TIMEOUT_S", 0.1)
     monkeypatch.setattr("ringrift_cluster.api.forward.RETRY_S", 0.0)
     pair.log("one\n", ended=False)
     with pytest.raises(httpx.RemoteProtocolError):
@@ -259,7 +259,7 @@ async def test_a_node_is_restarted_by_its_name_and_the_act_is_recorded_once(pair
         "/admin/restart", json={"node_id": "f1", "reason": "new release"}, headers=bearer("admin")
     )
     assert (answer.status_code, answer.json()["node_id"]) == (202, "f1")
-    assert pair.orders == [ShutdownOrder("new release", stop_jobs=False, restart=True)]
+    assert pair.orders == [ShutdownRequest("new release", stop_jobs=False, restart=True)]
     events = (await pair.client.get("/events", headers=bearer("read"))).text.splitlines()
     acts = [e["detail"] for e in map(json.loads, events) if e["kind"] == "OperatorActed"]
     assert len(acts) == 1, acts
@@ -277,7 +277,7 @@ async def test_the_target_looks_at_the_callers_token_itself(pair: Pair) -> None:
     assert root.status_code == 202
 
 
-async def test_only_what_is_on_the_list_passes(pair: Pair) -> None:
+async def test_only_allowlisted_requests_are_relayed(pair: Pair) -> None:
     for path in ("/settings", "/state/dump", "/feed/entries", "/relay/forward", "/tokens"):
         answer = await pair.client.post("/relay/forward", json={"node_id": "f1", "path": path}, headers=bearer("root"))
         assert (answer.status_code, answer.json()["code"]) == (403, "forbidden"), path
@@ -309,7 +309,7 @@ async def test_a_channel_is_a_nodes_own(pair: Pair) -> None:
 
 
 async def test_a_channel_ends_with_the_token_of_its_node(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringrift_cluster.api.routing.LOOK_S", 0.0)
+    monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
     assert isinstance(pair.voter.replica, MemoryReplica)
     pair.voter.replica.run(RevokeToken("node", "leaked"))
     await pair.until(lambda: not pair.channel.voter)
@@ -352,14 +352,14 @@ async def test_a_trial_whose_caller_goes_away_is_stopped_and_one_runs_at_a_time(
     assert not trial.is_running()
 
 
-async def test_a_trial_that_says_nothing_is_told_of_and_one_that_fell_ends_its_answer(
+async def test_quiet_trial_is_reported_and_crashed_trial_ends_the_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(trials, "LOOK_S", 0.01)
+    monkeypatch.setattr(trials, "POLL_INTERVAL_S", 0.01)
     trial = trials.TemplateTrial("a", Path(), Template(argv=("true",)), Try(Raw(b"{}")))
     running = [True]
     monkeypatch.setattr(trial, "is_running", lambda: running[0])
-    lines = trial.lines(lambda: False, beat_s=trials.LOOK_S)
+    lines = trial.lines(lambda: False, beat_s=trials.POLL_INTERVAL_S)
     assert await anext(lines) == b"\n"
     running[0] = False
     with pytest.raises(BrokenOff):
@@ -399,7 +399,7 @@ async def test_a_node_that_is_asked_cannot_say_where_the_leader_is(pair: Pair, s
         assert "evil" not in answer.text
 
 
-async def test_a_probe_that_says_no_keeps_its_words_and_its_status(pair: Pair) -> None:
+async def test_failed_probe_keeps_its_body_and_status(pair: Pair) -> None:
     lying(pair, AnswerHead(503, "application/json"), json.dumps({"healthy": False, "problems": ["p"], **TRAP}).encode())
     answer = await pair.client.get("/relay/f1/health", headers=bearer("read"))
     assert (answer.status_code, answer.json()) == (503, {"healthy": False, "problems": ["p"]})
@@ -407,16 +407,14 @@ async def test_a_probe_that_says_no_keeps_its_words_and_its_status(pair: Pair) -
     assert (status.status_code, status.json()["code"]) == (502, "unreachable")
 
 
-async def test_a_refusal_that_cannot_be_read_leaves_the_outcome_of_an_order_open(pair: Pair) -> None:
+async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
     lying(pair, AnswerHead(500, "text/plain"), b"x" * 200_000)
     answer = await pair.client.post("/admin/restart", json={"node_id": "f1"}, headers=bearer("admin"))
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
     await pair.until(lambda: not pair.channel.answering)
 
 
-async def test_a_look_at_a_node_that_never_ends_its_answer_is_broken_off(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     # Shorten only the body timeout, because the headers may be slow on a loaded machine.
     monkeypatch.setattr(
         "ringrift_cluster.api.routes.relay.with_deadline", lambda answer, seconds: with_deadline(answer, 0.01)
@@ -435,7 +433,7 @@ async def test_a_read_of_another_node_waits_for_its_index_a_short_while_only(pai
     assert pair.channel.opened == 1
 
 
-async def test_a_node_that_answers_enough_requests_says_so(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_at_its_request_limit_reports_it(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringrift_cluster.relay.client.MAX_OPEN_REQUESTS", 1)
     pair.log("one\n", ended=False)
     async with pair.client.stream(
@@ -478,7 +476,7 @@ async def test_a_voter_that_is_not_ready_does_not_end_the_search_for_a_channel(
             assert (none.status_code, none.json()["code"]) == (503, "not_ready")
 
 
-def test_a_voters_word_for_a_caller_is_checked_as_far_as_it_can_be() -> None:
+def test_caller_identity_asserted_by_a_voter_is_verified() -> None:
     replica = peopled(MemoryReplica("f1"))
     replica.run(RevokeToken("submit", "leaked"))
     authorizer = Authorizer(None, replica, lambda: 0.0)

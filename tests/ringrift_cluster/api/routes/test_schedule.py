@@ -6,7 +6,7 @@ import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.api.routes.schedule import schedule_of
+from ringrift_cluster.api.routes.schedule import build_schedule
 from ringrift_cluster.cli.commands.schedule import _lines
 from ringrift_cluster.scheduler.curriculum import progress
 from statemachine.commands.jobs import ReportJob
@@ -16,13 +16,13 @@ from tests.support.state_machine import CONFIG as SQUARE
 from tests.support.state_machine import claimed, completed, failed, game_config, given, item, setting, template
 
 
-async def test_the_nodes_are_told_in_the_order_in_which_they_get_work(client: httpx.AsyncClient) -> None:
+async def test_nodes_are_listed_in_placement_order(client: httpx.AsyncClient) -> None:
     answer = (await client.get("/schedule/nodes", params={"work_type": "export"})).json()
     assert [row["node"] for row in answer["nodes"]] == ["gpu-1"]
     assert (await client.get("/gpu/rankings")).json()["detail"].count("GET /schedule/nodes") == 1
 
 
-async def test_each_config_is_told_with_its_share_and_the_terms_of_it(client: httpx.AsyncClient) -> None:
+async def test_each_config_is_listed_with_its_share_and_factors(client: httpx.AsyncClient) -> None:
     answer = (await client.get("/schedule")).json()
     (row,) = (one for one in answer["configs"] if one["config"] == CONFIG)
     assert row["wanted"] == 1
@@ -40,7 +40,7 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
         for _ in range(10):
             fleet.beat(step_ms=2_000)
         fleet.apply(*(fleet.result(job) for job in jobs))
-    found = schedule_of(fleet.state)
+    found = build_schedule(fleet.state)
     assert sum(row.wanted for row in found.configs) == pytest.approx(1, abs=0.001)
     assert sum(row.had for row in found.configs) == pytest.approx(1, abs=0.001)
     assert all(row.elo_per_gpu_hour and row.elo_per_gpu_hour > 0 and row.error for row in found.configs)
@@ -58,23 +58,23 @@ def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played(
         cluster.do(item(work, params={"engine": engine}), claimed(work), completed(work, games))
     cluster.do(item("c", max_attempts=1, params={"engine": "mcts"}), claimed("c"), failed("c"))
     cluster.do(item("d", params={"engine": "brs"}), claimed("d"))
-    lately = schedule_of(cluster.state).lately
+    lately = build_schedule(cluster.state).lately
     assert (lately.jobs, lately.engines) == (2, {"heuristic": 0.75, "gumbel-mcts": 0.25})
 
 
 def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -> None:
     cluster = given()
-    assert any("`ringrift-node settings seed" in str(line) for line in _lines(schedule_of(cluster.state), {}))
+    assert any("`ringrift-node settings seed" in str(line) for line in _lines(build_schedule(cluster.state), {}))
     cluster.do(template(), game_config())
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
     cluster.do(setting(f"config/{SQUARE}", off))
-    said = [str(line) for line in _lines(schedule_of(cluster.state), {})]
+    said = [str(line) for line in _lines(build_schedule(cluster.state), {})]
     assert f"ringrift-node settings change config/{SQUARE}" in said[0]
     cluster.do(game_config())
     cluster.after(60_000)
     for n in range(3):
         work = f"selfplay-{SQUARE}-{n}"
         cluster.do(item(work, max_attempts=1), claimed(work), failed(work, error="no such flag"))
-    (told,) = (line for line in _lines(schedule_of(cluster.state), {}) if "no such flag" in str(line))
+    (told,) = (line for line in _lines(build_schedule(cluster.state), {}) if "no such flag" in str(line))
     assert SQUARE in str(told)
     assert "3" in str(told)

@@ -54,7 +54,7 @@ def fence(replica: MemoryReplica, work: str, peer: str) -> tuple[str, int]:
     return job.job, job.fence
 
 
-async def test_a_host_whose_address_is_none_is_refused_with_a_sentence(client: httpx.AsyncClient) -> None:
+async def test_invalid_host_address_is_rejected(client: httpx.AsyncClient) -> None:
     value = {"gateway": "a", "address": "u@10.0.0.9", "user": "u"}
     answer = await client.put("/settings/host/h9", json={"value": value})
     assert (answer.status_code, "u@10.0.0.9" in answer.text) == (400, True)
@@ -166,9 +166,7 @@ async def test_results_are_added_up_once_and_items_say_why_they_are_where_they_a
     assert (await status(client))["pairs"][2]["games"] == 0
 
 
-async def test_a_run_of_which_something_has_no_result_has_failed(
-    client: httpx.AsyncClient, replica: MemoryReplica
-) -> None:
+async def test_run_with_a_missing_result_has_failed(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     await start(client, tiers="D1,D2", retries=0)
     replica.run(FailJob(*fence(replica, "ssh-tournament/r1/0", "h1"), "user", "no such board"))
     now = await status(client)

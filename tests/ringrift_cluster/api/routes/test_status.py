@@ -10,7 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import of_learning
+from ringrift_cluster.api.routes.metrics import learning_metrics
 from ringrift_cluster.api.routes.raft import health
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.controllers.manager import POLICIES
@@ -50,7 +50,7 @@ async def test_the_status_page_has_the_fields_of_the_runbooks(
     assert page["totals"][CONFIG]["training_jobs"] == 2
 
 
-async def test_loops_of_the_old_runbook_show_what_does_their_work(
+async def test_legacy_loop_names_show_their_replacements(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     running = LoopStatus(enabled=True, running=True, last_run=1.7e9)
@@ -202,13 +202,13 @@ async def test_the_champions_rating_is_exported_with_its_board(client: httpx.Asy
 
 def test_the_losses_of_each_configs_last_training_are_exported_and_other_texts_are_not() -> None:
     trainings = {CONFIG: {"validation_value_loss": "0.61", "policy_loss": "nan", "dead_units": "1 of 32"}}
-    losses, stuck = of_learning(trainings, [Alarm("not_learning", "training", 2, 0, "2 configs learn nothing")])
+    losses, stuck = learning_metrics(trainings, [Alarm("not_learning", "training", 2, 0, "2 configs learn nothing")])
     (sample,) = losses.samples
     assert (sample.labels, sample.value) == ({"config": CONFIG, "loss": "validation_value"}, 0.61)
     assert stuck.samples[0].value == 2
 
 
-async def test_cluster_health_is_told_by_the_voters_that_are_heard(replica: MemoryReplica) -> None:
+async def test_cluster_health_depends_on_reachable_voters(replica: MemoryReplica) -> None:
     status = replica.status()
     assert health(status) == "healthy"
     replica.pretend(voters_heard=("b",))

@@ -36,7 +36,7 @@ async def test_a_client_may_keep_the_secret_to_itself(door: httpx.AsyncClient) -
     assert (await door.get("/status", headers=bearer("own"))).status_code == 200
 
 
-async def test_a_join_token_is_traded_for_a_nodes_own(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_join_token_is_exchanged_for_a_node_token(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
     body = {"node_id": "gpu-7", "sha256": sha("seven-secret")}
     joined = await door.post("/tokens/join", json=body, headers=bearer("join"))
     assert joined.json()["name"] == "node:gpu-7"

@@ -41,7 +41,7 @@ async def listed(client: httpx.AsyncClient) -> VoterList:
 
 
 @pytest.mark.parametrize("asked", ["c", "f1"])
-async def test_without_a_leader_the_voters_that_answer_say_whom_they_hear(
+async def test_without_a_leader_voters_report_which_peers_are_reachable(
     asked: str, client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     alone = replace(
@@ -58,7 +58,7 @@ async def test_without_a_leader_the_voters_that_answer_say_whom_they_hear(
     assert "a, b" in found.note
 
 
-async def test_a_voter_that_is_heard_on_its_raft_port_alone_is_not_silent(
+async def test_voter_reachable_only_on_its_raft_port_counts_as_reachable(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     replica.pretend(role="voter", leader_id=None, voters_heard=("a", "b"), contact_age_ms=NEVER_MS)

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.reads import SCAN_ROWS
+from ringrift_cluster.api.reads import MAX_SCANNED_ROWS
 from ringrift_cluster.config.settings_profiles import demo
 from ringrift_cluster.protocol import problems
 from statemachine.commands import decode_command
@@ -186,7 +186,7 @@ async def test_adding_the_same_item_again_adds_nothing(client: httpx.AsyncClient
     assert (other.status_code, other.json()["code"]) == (409, "conflict")
 
 
-async def test_a_made_up_id_follows_the_request_id(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_generated_id_is_derived_from_the_request_id(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     headers = {"Request-Id": "r-77"}
     before = len(replica.machine.state.work)
     first = (await client.post("/work/add", json={"work_type": "export"}, headers=headers)).json()
@@ -195,7 +195,7 @@ async def test_a_made_up_id_follows_the_request_id(client: httpx.AsyncClient, re
     assert len(replica.machine.state.work) == before + 1
 
 
-async def test_what_reaches_the_log_is_what_the_law_can_decode(
+async def test_logged_commands_are_decodable_by_the_state_machine(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.proposed.clear()
@@ -380,7 +380,7 @@ async def test_a_job_shows_how_often_its_program_was_started_again(
     assert_mentions(why, "2", "CUDA error: lost")
 
 
-async def test_a_request_id_that_is_no_id_is_refused(client: httpx.AsyncClient) -> None:
+async def test_invalid_request_id_is_rejected(client: httpx.AsyncClient) -> None:
     for path, body in (
         ("/work/add", {"work_type": "export"}),
         ("/work/retry", {"work_id": "sp-9"}),
@@ -428,7 +428,7 @@ async def test_what_runs_is_filtered_before_the_list_is_cut(client: httpx.AsyncC
 async def test_a_search_through_many_items_goes_on_where_a_short_page_ended(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    for at in range(0, SCAN_ROWS + 500, 500):
+    for at in range(0, MAX_SCANNED_ROWS + 500, 500):
         items = [{"work_type": f"t{at}", "work_id": f"m-{at + k}"} for k in range(500)]
         await client.post("/work/add", json=items)
     first = (await client.get("/work?work_type=training")).json()
@@ -512,7 +512,7 @@ async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(
     assert replica.machine.state.work["w"].spec.params["colour"] == "red"
 
 
-async def test_a_type_that_is_misspelt_is_told_with_the_right_ones_and_one_of_its_own_is_not(client, replica):
+async def test_misspelled_work_type_gets_suggestions_but_custom_type_does_not(client, replica):
     replica.run(setting("config/hex8_2p", HEX8))
     for work_type, misspelled in (("selfpaly", True), ("colour-survey", False)):
         wanted = {"work_type": work_type, "config": "hex8_2p"}
@@ -520,7 +520,7 @@ async def test_a_type_that_is_misspelt_is_told_with_the_right_ones_and_one_of_it
         assert ("selfplay, " in said) is misspelled, said
 
 
-async def test_a_misspelt_parameter_is_told_with_the_one_that_was_meant(client, replica):
+async def test_misspelled_parameter_gets_a_suggestion(client, replica):
     replica.run(setting("template/play", PLAY))
     wanted = {"work_type": "x", "template": "play", "params": {"games": 5, "Engin": "policy"}}
     for body in (wanted, [wanted, wanted]):
@@ -529,7 +529,7 @@ async def test_a_misspelt_parameter_is_told_with_the_one_that_was_meant(client, 
             assert_mentions(one["note"], "Engin", "spec.json", "engine, games")
 
 
-async def test_an_accepted_item_is_repeated_whatever_its_template_asks_for_since(client, replica):
+async def test_resubmitting_an_item_is_idempotent_after_a_template_change(client, replica):
     replica.run(setting("template/play", Template(argv=("p",))))
     wanted = {"work_type": "x", "work_id": "w", "template": "play"}
     await client.post("/work/add", json=wanted)

@@ -124,7 +124,7 @@ def test_several_runs_and_other_nets_get_control_runs_which_end_with_them(cli: C
     assert ended("fast") >= {"fast", "fast-3", "fast-control"}
 
 
-def test_what_is_not_there_is_refused_with_near_names_and_nothing_starts(cli: Cli, fleet: Fleet) -> None:
+def test_unknown_names_are_rejected_with_suggestions(cli: Cli, fleet: Fleet) -> None:
     def refused(*words: str, code: int = 1) -> str:
         return cli("start", GAME, "x", *words, code=code)
 
@@ -186,7 +186,7 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
         ((f"{RATE}=1e-4..1e-2,log", "--name", "a" * 25), "a" * 25),
     ],
 )
-def test_a_range_that_cannot_be_is_refused_and_no_member_starts(
+def test_invalid_range_is_rejected_and_no_member_starts(
     cli: Cli, fleet: Fleet, words: tuple[str, ...], said: str
 ) -> None:
     code = 2 if said.isdecimal() else 1

@@ -26,7 +26,7 @@ from tests.support.feeding import Voter
 from tests.support.messages import mentions
 from tests.support.state_machine import digest_of
 
-JOB: Any = examples.answer(Job, ())
+JOB: Any = examples.example_response(Job, ())
 
 
 class Script:
@@ -81,7 +81,7 @@ def test_a_deadline_is_said_as_people_say_it(text: str, found: float) -> None:
     assert seconds(text) == found
 
 
-def test_a_deadline_that_is_no_span_is_refused() -> None:
+def test_invalid_deadline_duration_is_rejected() -> None:
     with pytest.raises(click.exceptions.Exit):
         seconds("soon")
 

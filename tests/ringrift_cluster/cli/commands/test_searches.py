@@ -24,7 +24,7 @@ def test_the_value_of_a_candidate_is_read_as_people_write_it(written: str, told:
     assert voter.live_state().searches["s0"].values[0] == told
 
 
-def test_a_range_of_a_search_that_is_none_says_how_one_is_written() -> None:
+def test_invalid_search_range_shows_the_expected_syntax() -> None:
     said = runner.invoke(app, ["search", "start", "--space", "rate=0-1"])
     assert (said.exit_code, "rate=LOW..HIGH" in said.output) == (2, True)
     said = runner.invoke(app, ["search", "start", "--space", "rate=1..9,lg"])

@@ -21,7 +21,7 @@ from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
 
 
-def test_settings_that_contradict_each_other_end_serve_with_a_sentence(tmp_path: Path) -> None:
+def test_conflicting_settings_make_serve_exit_with_an_error(tmp_path: Path) -> None:
     words = ["serve", "--cluster", "a=127.0.0.1:1", "--role", "voter", "--node-id", "b", "--port", "2"]
     result = runner.invoke(app, [*words, "--data-dir", str(tmp_path)])
     assert result.exit_code == 2

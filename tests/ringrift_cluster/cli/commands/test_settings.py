@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.runner import OFF
+from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.cli.calls import UPGRADED
@@ -39,7 +39,7 @@ def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
 
 
 def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any, voter: Voter) -> None:
-    (command,) = re.findall("`ringrift-node (.*?)`", OFF)
+    (command,) = re.findall("`ringrift-node (.*?)`", DISABLED_MESSAGE)
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli(*command.split())
     assert '"enabled": true' in cli("settings", "get", "autoscaling")

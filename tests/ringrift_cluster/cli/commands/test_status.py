@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.examples import answer
+from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.events import IMPORTANT, event_line
-from ringrift_cluster.cli.commands.history import day_of
+from ringrift_cluster.cli.commands.history import parse_day
 from ringrift_cluster.cli.commands.status import status_lines
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.events import KINDS
@@ -28,8 +28,10 @@ def test_a_day_is_one_of_the_calendar_and_today_ends_now() -> None:
     now = datetime(2026, 1, 31, 15)
     ends = [datetime(2026, 1, 30), datetime(2026, 1, 31), now]
     yesterday, today, moment = (round(one.timestamp()) for one in ends)
-    assert day_of("Yesterday", now) == day_of("yesterday", now) == day_of("2026-01-30", now) == (yesterday, today)
-    assert day_of("today", now) == (today, moment)
+    assert (
+        parse_day("Yesterday", now) == parse_day("yesterday", now) == parse_day("2026-01-30", now) == (yesterday, today)
+    )
+    assert parse_day("today", now) == (today, moment)
     assert mentions(runner.invoke(app, ["history", "--day", "monday"]).output, "monday today yesterday")
 
 
@@ -69,7 +71,7 @@ def test_an_event_says_how_long_ago_it_was() -> None:
 
 def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
     nothing = {"halted": None, "read_only": None, "stalled": None, "refused": {}, "complaints": (), "alarms": ()}
-    well = replace(answer(Status, ()), paused=False, exposure="", **nothing)
+    well = replace(example_response(Status, ()), paused=False, exposure="", **nothing)
     first, *others = map(str, status_lines(well))
     assert not [line for line in others if line.startswith("!")]
     managers = replace(
@@ -128,7 +130,7 @@ def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: py
     retry_limits_s = []
 
     def unreachable(client: Client, node_id: str) -> None:
-        retry_limits_s.append(client.session._patience_s())
+        retry_limits_s.append(client.session._retry_budget_s())
         raise Unavailable(Problem(detail="unreachable"))
 
     monkeypatch.setattr(Client, "gpu_use", unreachable)

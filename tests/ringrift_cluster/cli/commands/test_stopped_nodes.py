@@ -64,7 +64,7 @@ def test_a_backup_that_was_cut_short_leaves_the_earlier_one(cli: Any, tmp_path: 
     assert [p.name for p in tmp_path.glob("state.backup*")] == ["state.backup"]
 
 
-def test_a_file_that_is_no_backup_begins_nothing(cli: Any, tmp_path: Path) -> None:
+def test_invalid_backup_file_creates_no_cluster(cli: Any, tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(b"RRSNAP1\nx")
     where = ("--data-dir", str(tmp_path / "new"), "--cluster")

@@ -43,7 +43,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def tab(url: str, shell: str, *words: str) -> Result:
     """Return the completion output for Tab pressed after these words. The last word may be empty."""
     typed = words[-1] if shell == "fish" else str(len(words))
-    asked = {completion.VARIABLE: f"{shell}_complete", "COMP_WORDS": " ".join([completion.NAME, *words])}
+    asked = {completion.COMPLETE_VARIABLE: f"{shell}_complete", "COMP_WORDS": " ".join([completion.NAME, *words])}
     return CliRunner().invoke(
         app, [], prog_name=completion.NAME, env={**asked, "COMP_CWORD": typed, "RINGRIFT_API": url}
     )
@@ -96,8 +96,10 @@ def test_bash_gets_only_what_follows_a_colon(url: str) -> None:
         ),
     ],
 )
-def test_what_an_earlier_release_installed_goes_on(shell: str, asked: dict[str, str], told: str, url: str) -> None:
-    env = {**os.environ, **asked, completion.VARIABLE: f"complete_{shell}", "RINGRIFT_API": url}
+def test_completion_installed_by_an_earlier_release_still_works(
+    shell: str, asked: dict[str, str], told: str, url: str
+) -> None:
+    env = {**os.environ, **asked, completion.COMPLETE_VARIABLE: f"complete_{shell}", "RINGRIFT_API": url}
     command = [sys.executable, "-m", "ringrift_cluster"]
     done = subprocess.run(command, env=env, capture_output=True, text=True, cwd=Path(__file__).parents[4])
     assert (done.returncode, done.stdout, done.stderr) == (0, told, "")

@@ -16,7 +16,7 @@ from rich.cells import cell_len
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.render.format import one_line, short
-from ringrift_cluster.cli.render.table import MODELS, Table
+from ringrift_cluster.cli.render.table import MODEL_COLUMNS, Table
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration
 from statemachine.types import MatchResult, Tally, is_name
@@ -77,7 +77,7 @@ def check(table: Table, lines: list[str], width: int) -> None:
         for name, cell in zip(table.names, row, strict=True):
             text = one_line(str(cell))
             if text and is_name(text):
-                shown = {text, short(text)} if name in MODELS else {text}
+                shown = {text, short(text)} if name in MODEL_COLUMNS else {text}
                 assert any(one in line for one in shown for line in lines)
             else:
                 assert "".join(text.split()) in squeezed
@@ -92,7 +92,8 @@ texts = st.text(max_size=90)
 names = st.lists(st.sampled_from(["node", "model", "a", "status", "won-drawn-lost", "note"]), min_size=1, unique=True)
 tables = names.flatmap(
     lambda found: st.lists(
-        st.tuples(*(digests if name in MODELS else st.one_of(ids, texts, st.integers()) for name in found)), max_size=4
+        st.tuples(*(digests if name in MODEL_COLUMNS else st.one_of(ids, texts, st.integers()) for name in found)),
+        max_size=4,
     ).map(lambda rows: Table(found, rows))
 )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.audits import repeat_evaluations
+from ringrift_cluster.controllers.evaluation.audits import queue_audits
 from statemachine.alarms.deviations import audits
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
@@ -35,23 +35,23 @@ def evaluated(permille: int = 1000, level: int = 2) -> Cluster:
 
 def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     cluster = evaluated()
-    (again,) = repeat_evaluations(cluster.state)
+    (again,) = queue_audits(cluster.state)
     assert again.needs.peers == ("b",)
     assert again.params["groups"] == "4"
     assert again.params["seed"].isdecimal()
     cluster.do(again)
-    assert repeat_evaluations(cluster.state) == []
+    assert queue_audits(cluster.state) == []
     cluster.do(bound(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
     (found,) = audits(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
-    assert repeat_evaluations(cluster.state) == [], "a repetition is not repeated"
+    assert queue_audits(cluster.state) == [], "a repetition is not repeated"
 
 
-def test_nothing_is_repeated_where_it_is_not_wanted_or_would_tell_nothing():
-    assert repeat_evaluations(evaluated(permille=0).state) == []
-    assert repeat_evaluations(evaluated(level=1).state) == []
+def test_no_audit_when_disabled_or_uninformative():
+    assert queue_audits(evaluated(permille=0).state) == []
+    assert queue_audits(evaluated(level=1).state) == []
     alone = evaluated()
     alone.after(200_000, beating=("a",))
-    assert repeat_evaluations(alone.state) == [], "no other node is there"
+    assert queue_audits(alone.state) == [], "no other node is there"
     reported = given(RaiseFeatureLevel(2), game_config(), RecordMatch("m", CONFIG, pairs("heuristic", "random", 1)))
-    assert repeat_evaluations(reported.state) == []
+    assert queue_audits(reported.state) == []

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.calibration import LEAST_GAMES
+from ringrift_cluster.controllers.evaluation.calibration import MIN_GAMES
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.gauntlets import GauntletStatus
@@ -63,10 +63,10 @@ def calibrations(fleet: Fleet) -> list[int]:
     return [row.counts["games"] for row in fleet.state.work.values() if row.work.startswith("equal-") and row.counts]
 
 
-def test_a_stronger_candidate_is_promoted_although_nobody_says_who_had_which_seat():
+def test_a_stronger_candidate_is_promoted_without_seat_information():
     fleet = OneSided(strength=200)
     assert fleet.first_verdict() is GauntletStatus.ACCEPTED
-    assert sum(calibrations(fleet)) >= LEAST_GAMES
+    assert sum(calibrations(fleet)) >= MIN_GAMES
 
 
 def test_an_equal_candidate_with_the_better_seat_does_not_pass():
@@ -76,7 +76,7 @@ def test_an_equal_candidate_with_the_better_seat_does_not_pass():
     assert believed.first_verdict() is GauntletStatus.ACCEPTED, "its template says that one seat in three is a third"
 
 
-def test_a_test_whose_opponent_brings_no_result_against_itself_says_why():
+def test_a_missing_calibration_result_is_explained():
     fleet = OneSided(strength=200)
     played = fleet._match
 
@@ -92,7 +92,7 @@ def test_a_test_whose_opponent_brings_no_result_against_itself_says_why():
 
 
 @pytest.mark.parametrize(("seats_a", "level"), [(1, 3), ("both", 3), (None, 2)])
-def test_no_player_meets_itself_where_the_seats_are_known_or_the_level_is_old(seats_a, level):
+def test_no_calibration_with_known_seats_or_at_an_old_feature_level(seats_a, level):
     fleet = OneSided(200, seats_a, level)
     fleet.first_verdict()
     assert calibrations(fleet) == []

@@ -8,14 +8,14 @@ import pytest
 
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY, MAX_UNPLAYED, play_plans
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
-from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS
+from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.evaluation.progress import read, results_of
+from statemachine.evaluation.progress import plan_results, read
 from statemachine.types import Evidence, Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,
@@ -97,14 +97,14 @@ def test_an_evaluation_has_the_files_of_both_players_and_names_its_match() -> No
     assert usual.params["b"] == "random"
 
 
-def test_a_long_match_is_played_in_parts_and_only_so_many_wait_at_a_time() -> None:
+def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
     cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000)
     assert len(waiting(decided(cluster))) == 32
     assert play(cluster) == 10_000 // 2 // 25
     assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000)))) == 4
 
 
-def test_a_sequential_test_that_is_over_takes_back_what_waits() -> None:
+def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
     cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
     first = waiting(cluster)[0]
     cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
@@ -147,7 +147,7 @@ def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
     assert play(cluster) == 2
     row = cluster.state.plans["cup"]
     assert row.winner == PLAYERS[1]
-    reading = read(row, results_of(cluster.state, "cup"))
+    reading = read(row, plan_results(cluster.state, "cup"))
     (line,) = [line for line in reading.table if line.player == PLAYERS[0]]
     assert line.note == "bad checksum"
 
@@ -162,7 +162,7 @@ def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     assert (row.status, row.winner, row.forfeits) == ("completed", PLAYERS[0], ())
 
 
-def test_who_never_played_is_at_fault_when_the_program_names_nobody() -> None:
+def test_an_unattributed_failure_blames_the_player_without_games() -> None:
     cluster = decided(arena(Format.ROUND_ROBIN))
     first, second = waiting(cluster)
     cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
@@ -180,14 +180,14 @@ def test_who_never_played_is_at_fault_when_the_program_names_nobody() -> None:
 def test_a_player_whose_file_is_lost_forfeits() -> None:
     cluster = arena()
     cluster.do(node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
-    cluster.after(GIVE_UP_AFTER_MS + 2_000, beating=("a",))
+    cluster.after(LOST_AFTER_MS + 2_000, beating=("a",))
     play(cluster)
     row = cluster.state.plans["cup"]
     assert [(f.player, bool(f.reason)) for f in row.forfeits] == [(PLAYERS[0], True)]
     assert row.winner == PLAYERS[1]
 
 
-def test_an_item_of_somebody_else_under_the_name_of_an_evaluation_is_passed_over() -> None:
+def test_an_unrelated_item_with_the_id_of_an_evaluation_is_skipped() -> None:
     cluster = arena(Format.SINGLE_ELIMINATION, PLAYERS[:2])
     cluster.do(item("cup/1-0", "selfplay", params={"groups": "many"}))
     assert [spec.work for spec in waiting(decided(cluster))] == ["cup/1-1"]

@@ -50,7 +50,7 @@ def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfpla
     for name, wins, plays in (("strong", 90, False), ("weak", 10, True)):
         cluster.do(against_random(name, wins))
         cluster.do(*fit_ratings(fit_inputs(cluster.state)))
-        published = elo.champion_among(elo.rankings(elo.table_of(cluster.state, CONFIG)))
+        published = elo.champion_among(elo.rankings(elo.config_results(cluster.state, CONFIG)))
         assert elo.recorded_rating(cluster.state, CONFIG) == round(published.elo)
         assert bool(queue_selfplay(cluster.state)) is plays
         assert fit_ratings(fit_inputs(cluster.state)) == []
@@ -71,7 +71,7 @@ def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeyp
 async def test_the_leader_fits_in_a_worker_thread_and_only_when_results_change(monkeypatch):
     threads, fit = [], elo.rate
     monkeypatch.setattr(elo, "rate", lambda *arguments: threads.append(threading.current_thread()) or fit(*arguments))
-    monkeypatch.setattr(manager, "IDLE_S", 0)
+    monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0)
     replica = MemoryReplica()
     replica.machine = with_target().machine
     replica.run(against_random("strong", 90))

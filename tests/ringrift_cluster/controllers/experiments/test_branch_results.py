@@ -12,9 +12,9 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     ConfigStanding,
     Family,
-    Pool,
+    RatingPool,
     Reading,
-    groups_of,
+    group_branches,
     readings,
     what_next,
 )
@@ -80,12 +80,12 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
 
 
 def read(found: Family, name: str = "slow") -> tuple[list[Reading], str]:
-    group = groups_of(found.branches)[f"{GAME}.{name}"]
-    made = readings(found, group, Pool(found.table))
+    group = group_branches(found.branches)[f"{GAME}.{name}"]
+    made = readings(found, group, RatingPool(found.table))
     return made, what_next(found, group, made)
 
 
-def test_champions_are_compared_where_both_had_used_as_much() -> None:
+def test_champions_are_compared_at_equal_machine_time() -> None:
     """The parent has since run for 50 hours and has a better champion."""
     found = family(
         [branch("slow")], "slow:15:ours :14:theirs :45:later", "ours-theirs:80-20 later-ours:90-10", "slow:30"
@@ -106,18 +106,18 @@ def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:
     assert "slow" in after
 
 
-def test_a_champion_that_the_branch_began_with_is_called_so() -> None:
+def test_an_inherited_champion_is_labelled_as_inherited() -> None:
     (reading,), _ = read(family([branch("slow")], ":14:theirs", "theirs-first:80-20", "slow:30"))
     assert (reading.players, reading.comparison.verdict) == ((digest_of("first"), digest_of("theirs")), "worse")
     assert all(name in reading.comparison.sentence for name in ("g0", "g1", "slow"))
 
 
-def test_champions_that_no_games_tie_together_are_not_compared_and_meet_next() -> None:
+def test_unconnected_champions_are_not_compared_and_play_next() -> None:
     made, after = read(family([branch("slow")], "slow:15:ours :14:theirs", "theirs-first:60-40"))
     assert (made, bool(after)) == ([], True)
 
 
-def test_one_that_starts_anew_is_compared_with_its_control_run_alone() -> None:
+def test_a_from_scratch_branch_is_compared_only_with_its_control_run() -> None:
     runs = [branch("wide", anew=True), branch("wide-control", group="wide", control=True, anew=True)]
     met = "ours-control:50-50 theirs-control:99-1"
     (reading,), after = read(family(runs, "wide:15:ours wide-control:12:control :14:theirs", met), "wide")
@@ -127,7 +127,7 @@ def test_one_that_starts_anew_is_compared_with_its_control_run_alone() -> None:
     assert f"ringrift-node abtest start hex8_2p {players} --fixed --games 400" in after
 
 
-def test_one_without_a_champion_says_that_it_has_none() -> None:
+def test_a_branch_without_a_champion_is_reported() -> None:
     runs = [branch("wide", anew=True, status=BranchStatus.RUNNING)]
     found = family([replace(runs[0], model="")], "", "")
     made, after = read(found, "wide")
@@ -135,7 +135,7 @@ def test_one_without_a_champion_says_that_it_has_none() -> None:
     assert "hex8_2p.wide" in after
 
 
-def test_at_equal_cost_others_may_be_compared() -> None:
+def test_comparison_at_equal_cost_may_use_other_champions() -> None:
     """Every machine has a price, and the branch ran on more expensive machines."""
     found = family([branch("slow")], "slow:15:ours :14:early :30:late", "ours-early:80-20 late-ours:70-30", priced=True)
     assert [one.at for one in read(found)[0]] == ["machine time"]
@@ -156,7 +156,7 @@ def several() -> Family:
     return family(runs, champions, met)
 
 
-def test_several_runs_of_each_tell_about_the_settings(several: Family) -> None:
+def test_repeated_runs_allow_a_comparison_of_settings(several: Family) -> None:
     (reading,), _ = read(several, "fast")
     assert (reading.comparison.about, reading.comparison.verdict) == ("settings", "better")
     assert numbers_in(reading.spent) == {40}
@@ -164,7 +164,7 @@ def test_several_runs_of_each_tell_about_the_settings(several: Family) -> None:
     assert reading.spent in reading.comparison.sentence
 
 
-def test_what_would_settle_it_is_said_once(several: Family) -> None:
+def test_advice_for_an_undecided_comparison_appears_once(several: Family) -> None:
     rows = several.table.standings
     close = tuple(replace(row, tally=(Tally(1, 1, 50 + n, 50, 0),)) for n, row in enumerate(rows))
     (reading,), after = read(replace(several, table=replace(several.table, standings=close)), "fast")

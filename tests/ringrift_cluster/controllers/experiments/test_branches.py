@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
-from ringrift_cluster.controllers.experiments.branches import trouble
+from ringrift_cluster.controllers.experiments.branches import stall_reason
 from ringrift_cluster.controllers.work_items import next_name
 from ringrift_cluster.diagnostics.pipeline import idle_stage
 from statemachine import queries
@@ -81,7 +81,7 @@ def test_a_branch_ends_when_its_machine_time_is_used():
         if (row := fleet.state.branches[SLOW]).finished_at_ms:
             break
     assert row.status is BranchStatus.COMPLETED
-    assert 20_000 <= spending.until_now(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms < 30_000
+    assert 20_000 <= spending.current_spending(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms < 30_000
     assert not [job for job in fleet.live() if job.config == SLOW]
     fleet.turn()
     assert not any(SLOW in configs for configs in fleet.state.index.classes.values())
@@ -115,7 +115,7 @@ def test_a_branch_goes_on_while_its_parent_has_the_same_trouble():
     assert fleet.state.branches[SLOW].status is BranchStatus.RUNNING
 
 
-def test_a_branch_that_goes_on_anew_trains_without_the_pause_after_a_failure():
+def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster = populations.population()
     cluster.after(5)
     keys = (populations.WEAK, populations.STRONG)
@@ -127,7 +127,7 @@ def test_a_branch_that_goes_on_anew_trains_without_the_pause_after_a_failure():
     assert next_name(cluster.state, keys[1]) == f"{keys[1]}-1"
 
 
-def test_what_failed_before_holds_no_branch_back_that_was_started_again_or_whose_parent_has_other_settings():
+def test_old_failures_are_ignored_after_a_restart_or_parent_change():
     for mends in ((populations.restart(),), (setting(f"config/{CONFIG}", branch_tests.config(weight=5)),)):
         cluster = populations.population()
         cluster.after(5)
@@ -145,15 +145,15 @@ def test_what_failed_before_holds_no_branch_back_that_was_started_again_or_whose
 def test_a_branch_says_why_it_learns_nothing():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", {"selfplay.ahead_games": "2000"}))
     row = fleet.state.branches[SLOW]
-    assert trouble(fleet.state, row) == ""
+    assert stall_reason(fleet.state, row) == ""
     for enabled in (False, True):
         fleet.apply(setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
-        reason = trouble(fleet.state, row)
+        reason = stall_reason(fleet.state, row)
         assert (reason == "") if enabled else (f"config/{GAME}" in reason)
     while not fleet.state.index.failed.get(("selfplay", SLOW)):
         fail(fleet, SLOW)
-    assert any(work in trouble(fleet.state, row) for _, work in fleet.state.index.failed["selfplay", SLOW])
-    assert "no such rate" in trouble(fleet.state, row)
+    assert any(work in stall_reason(fleet.state, row) for _, work in fleet.state.index.failed["selfplay", SLOW])
+    assert "no such rate" in stall_reason(fleet.state, row)
     config = fleet.state.config(GAME)
     slower = replace(config.training, games_between=3_000)
     fleet.apply(
@@ -162,10 +162,10 @@ def test_a_branch_says_why_it_learns_nothing():
             replace(config, selfplay=replace(config.selfplay, ahead_games=9_000), training=slower),
         )
     )
-    assert all(name in trouble(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
-    assert idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == trouble(fleet.state, row)
+    assert all(name in stall_reason(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
+    assert idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == stall_reason(fleet.state, row)
     fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
-    assert trouble(fleet.state, fleet.state.branches[SLOW]) == ""
+    assert stall_reason(fleet.state, fleet.state.branches[SLOW]) == ""
 
 
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():

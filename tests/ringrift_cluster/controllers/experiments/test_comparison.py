@@ -16,8 +16,8 @@ from ringrift_cluster.controllers.experiments.comparison import (
     Spread,
     compare_champions,
     compare_settings,
-    found_by,
-    number_of_run,
+    detectable_difference,
+    run_score,
     t_quantile,
     value_at,
 )
@@ -68,7 +68,7 @@ def test_one_run_of_each_only_tells_which_champion_is_stronger(elo: float, stder
 
 
 @given(some_runs, some_runs, st.lists(some_runs, max_size=3))
-def test_no_point_of_an_interval_is_called_better_and_one_run_decides_nothing(
+def test_a_verdict_needs_the_whole_interval_and_several_runs(
     runs: list[float], others: list[float], earlier: list[list[float]]
 ) -> None:
     found = compare_settings("fast", runs, others, earlier=earlier)
@@ -139,14 +139,14 @@ def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> N
         return compare_settings("", ours, theirs, earlier=earlier if with_earlier else ())
 
     assert rates(lambda rng: compare(rng, 0, True))["undecided"] >= 0.945
-    finds = found_by(runs, Spread(math.hypot(40, RATING), 10))
+    finds = detectable_difference(runs, Spread(math.hypot(40, RATING), 10))
     assert rates(lambda rng: compare(rng, finds, True))["better"] == pytest.approx(0.8, abs=0.04)
     assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
 
 
 @pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
-def test_a_difference_that_is_said_to_be_found_is_found_in_8_of_10_cases(runs: int, spread: int, elo: int) -> None:
-    finds = found_by(runs, Spread(math.hypot(spread, RATING)))
+def test_the_stated_detectable_difference_has_80_percent_power(runs: int, spread: int, elo: int) -> None:
+    finds = detectable_difference(runs, Spread(math.hypot(spread, RATING)))
     assert finds == pytest.approx(elo, rel=0.02)
 
     def compare(rng: np.random.Generator) -> Comparison:
@@ -158,7 +158,7 @@ def test_a_difference_that_is_said_to_be_found_is_found_in_8_of_10_cases(runs: i
 @pytest.mark.parametrize(
     ("freedom", "quantile"), [(1, 12.7062), (1.5, 6.0167), (2, 4.3027), (3, 3.1824), (10, 2.2281), (1e5, 1.9600)]
 )
-def test_the_quantiles_of_student_are_those_of_the_tables(freedom: float, quantile: float) -> None:
+def test_student_t_quantiles_match_published_tables(freedom: float, quantile: float) -> None:
     assert t_quantile(0.05, freedom) == pytest.approx(quantile, rel=1e-4)
 
 
@@ -167,20 +167,20 @@ def test_a_line_of_champions_is_read_at_a_machine_time() -> None:
     assert [value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
 
 
-def test_the_number_of_a_run_is_the_mean_of_its_champions_over_the_last_quarter() -> None:
+def test_a_run_score_is_its_mean_champion_rating_in_the_last_quarter() -> None:
     line = [(0.0, 0.0), (100.0, 100.0), (135.0, 200.0), (139.0, 600.0), (150.0, 9_000.0)]
-    assert number_of_run(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
-    assert number_of_run(line, 140, 140) == 600
-    assert number_of_run(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
-    assert number_of_run(line, -8, -4) is None
+    assert run_score(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
+    assert run_score(line, 140, 140) == 600
+    assert run_score(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
+    assert run_score(line, -8, -4) is None
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), elos), min_size=1, max_size=8), st.floats(0, 50), st.floats(0, 50))
-def test_the_number_of_a_run_lies_between_its_champions(
+def test_a_run_score_lies_between_the_ratings_of_its_champions(
     line: list[tuple[float, float]], start: float, more: float
 ) -> None:
     line.sort()
-    found = number_of_run(line, start, start + more)
+    found = run_score(line, start, start + more)
     had = [elo for at, elo in line if at <= start + more]
     if found is None:
         assert not had

@@ -9,19 +9,19 @@ from executors.engines import heuristic_weights
 from executors.jobs.search_messages import Question, join, split
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.experiments.heuristics import evaluation_of, try_weights
-from ringrift_cluster.controllers.experiments.searches import TEMPLATE, score_of
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE, score_metric
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
 from statemachine.errors import Done
-from statemachine.experiments.heuristics import plan_of, player
+from statemachine.experiments.heuristics import plan_name, player
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet
 from tests.support.state_machine import digest_of, setting
 
 KEY = "connect4_2p"
-SPACE = heuristic_weights.KNOWN["executors.workloads.evaluation"]
+SPACE = heuristic_weights.SEARCH_SPACES["executors.workloads.evaluation"]
 
 
 class Tuning(fleet.Fleet):
@@ -69,10 +69,10 @@ class Tuning(fleet.Fleet):
         return {one.digest for name in new for one in self.state.work[name].spec.inputs if one.name == "weights"}
 
 
-def test_weights_that_win_their_test_play_in_selfplay_and_are_the_next_ones_opponent():
+def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
-    while (test := tuning.state.plans.get(plan_of(first))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(plan_name(first))) is None or test.status == "running":
         tuning.turn()
     assert (test.spec.players, test.winner) == ((player(first), "heuristic"), player(first))
     assert tuning.weights_of_selfplay() == {first}
@@ -97,7 +97,7 @@ def test_weights_that_win_their_test_play_in_selfplay_and_are_the_next_ones_oppo
 def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")
-    while (test := tuning.state.plans.get(plan_of(found))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(plan_name(found))) is None or test.status == "running":
         tuning.turn()
     assert test.winner != player(found)
     assert tuning.weights_of_selfplay() == set()
@@ -116,4 +116,4 @@ def test_weights_that_lose_their_test_change_nothing():
     ],
 )
 def test_the_score_is_the_share_of_the_points(counts: dict[str, int], score: float | None):
-    assert score_of(counts).get("score") == score
+    assert score_metric(counts).get("score") == score

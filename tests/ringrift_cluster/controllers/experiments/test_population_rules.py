@@ -12,9 +12,9 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.population_rules import (
-    first_values,
+    critical_difference,
     games_of_round,
-    least_difference,
+    initial_values,
     replacement,
     varied_setting,
     vary,
@@ -40,7 +40,7 @@ def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, floa
 
 def test_more_members_play_more_games() -> None:
     assert [games_of_round(members) for members in (4, 8, 16)] == [90, 150, 200]
-    assert [round(least_difference(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
+    assert [round(critical_difference(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
 
 
 @pytest.mark.parametrize("members", [2, 4, 8])
@@ -72,7 +72,7 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
     assume(high > low * 1.001 and (high - low > 1 or not whole))
     rng = Random(seed)
     one = varied_setting("x", f"{low!r}..{high!r}{',log' * log}")
-    values = list(first_values(one, members, rng))
+    values = list(initial_values(one, members, rng))
     assert len(values) == members
     for _ in range(6):
         values.append(vary(one, values[-1], rng))
@@ -89,9 +89,9 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
         ("1..4", [1, 2, 3, 4, 4]),
     ],
 )
-def test_each_part_of_a_range_has_one_of_the_first_values(text: str, ends: list[float]) -> None:
+def test_initial_values_cover_every_part_of_a_range(text: str, ends: list[float]) -> None:
     for seed in range(20):
-        values = sorted(map(float, first_values(varied_setting("x", text), 4, Random(seed))))
+        values = sorted(map(float, initial_values(varied_setting("x", text), 4, Random(seed))))
         assert all(
             low <= value * 1.005 and value <= high * 1.005
             for value, (low, high) in zip(values, pairwise(ends), strict=True)
@@ -101,8 +101,8 @@ def test_each_part_of_a_range_has_one_of_the_first_values(text: str, ends: list[
 def test_each_choice_is_taken_before_one_is_taken_again() -> None:
     one = varied_setting("net", "small|wide|deep")
     for seed in range(20):
-        assert sorted(Counter(first_values(one, 5, Random(seed))).values()) == [1, 2, 2]
-        assert len(set(first_values(one, 2, Random(seed)))) == 2
+        assert sorted(Counter(initial_values(one, 5, Random(seed))).values()) == [1, 2, 2]
+        assert len(set(initial_values(one, 2, Random(seed)))) == 2
     assert {vary(one, "wide", Random(seed)) for seed in range(20)} == {"small", "deep"}
 
 
@@ -119,11 +119,11 @@ def test_each_choice_is_taken_before_one_is_taken_again() -> None:
         ("1..2,integer", "1", {"2"}),
     ],
 )
-def test_a_copy_has_a_value_a_step_away(text: str, value: str, varied: set[str]) -> None:
+def test_a_copied_value_is_perturbed_by_one_step(text: str, value: str, varied: set[str]) -> None:
     assert {vary(varied_setting("x", text), value, Random(seed)) for seed in range(20)} == varied
 
 
-def test_a_value_that_is_no_number_is_drawn_anew() -> None:
+def test_a_non_numeric_value_is_resampled() -> None:
     one = varied_setting("x", "2..8")
     assert {vary(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
 

@@ -16,9 +16,9 @@ from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.plans import EndPlan
 from statemachine.commands.populations import ROUNDS, EndRound
-from statemachine.evaluation.progress import results_of
+from statemachine.evaluation.progress import plan_results
 from statemachine.schema.branches import BranchStatus
-from statemachine.tallies import games_of
+from statemachine.tallies import total_games
 from tests.statemachine.experiments import test_populations as rules
 from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
 from tests.support.state_machine import bound, digest_of, item, started
@@ -57,7 +57,9 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
     assert any(one.weakest for one in fleet.population.rounds)
     assert fleet.refused == []
     for one in fleet.population.rounds:
-        played = [games_of(row.tally) for row in results_of(fleet.state, fleet.population.plan(one.number)).values()]
+        played = [
+            total_games(row.tally) for row in plan_results(fleet.state, fleet.population.plan(one.number)).values()
+        ]
         assert 2 * sum(played) <= 4 * games_of_round(4)
     fleet.must(TakeOverBranch(strongest, "it is the strongest"))
     assert fleet.elo(GAME) == fleet.elo(strongest)
@@ -65,7 +67,7 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
     assert f'"{rate}"' == fleet.state.branches[strongest].spec.changes[RATE]
 
 
-def test_a_population_goes_on_alike_wherever_its_leader_is_replaced() -> None:
+def test_leader_failover_does_not_change_a_population() -> None:
     fleets = [population(2, machine_ms=MACHINE_MS // 4) for _ in range(2)]
     for number in range(2_000):
         if fleets[0].population.is_over:
@@ -106,7 +108,7 @@ def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces
     assert (said.elo, said.weakest) == ({}, "")
 
 
-def test_who_is_ended_by_a_person_plays_no_more_and_the_others_go_on() -> None:
+def test_a_manually_stopped_member_is_excluded_and_the_others_continue() -> None:
     fleet = population(5, members=3, machine_ms=MACHINE_MS // 4)
     gone = f"{NAME}-2"
     fleet.must(EndBranch(gone, "cancelled", "test"))
@@ -117,7 +119,7 @@ def test_who_is_ended_by_a_person_plays_no_more_and_the_others_go_on() -> None:
     assert queries.champion(fleet.state, f"{NAME}-1")
 
 
-def test_a_member_that_its_parent_gives_back_after_the_end_of_the_population_ends_too() -> None:
+def test_undoing_a_take_over_after_the_population_ended_ends_the_member() -> None:
     fleet = population(6, members=3, machine_ms=MACHINE_MS // 4)
     member = f"{NAME}-2"
     fleet.must(TakeOverBranch(member, "why not"))
@@ -130,7 +132,7 @@ def test_a_member_that_its_parent_gives_back_after_the_end_of_the_population_end
     assert (fleet.population.rounds, fleet.refused) == (rounds, [])
 
 
-def test_nobody_goes_on_from_a_champion_that_no_node_has_any_more() -> None:
+def test_no_member_continues_from_a_lost_champion() -> None:
     cluster = rules.learning()
     cluster.do(replace(rules.START, machine_ms=ROUNDS * 1_000))
     for name, member in (("w", rules.WEAK), ("s", rules.STRONG)):

@@ -137,7 +137,7 @@ class Troubled(Searching):
         pytest.param(noisy, 1e-3, marks=pytest.mark.long("simulate")),
     ],
 )
-def test_a_search_needs_the_evaluations_that_the_library_needs_alone_also_when_leaders_die(function, target):
+def test_a_search_matches_the_plain_optimizer_despite_failovers(function, target):
     expected = alone(function, 3, target, seed=7)
     for kind in (Searching, Troubled):
         row = kind(function, target=str(target), seed=7, generations=1_000).run()
@@ -239,6 +239,6 @@ def test_candidates_may_be_evaluated_outside():
     assert not [name for name in search.state.work if name.startswith("search/desk/") and not name.endswith("ask")]
 
 
-def test_the_failed_value_is_no_number():
+def test_the_failure_value_is_not_a_number():
     with pytest.raises(ValueError):
         float(FAILED)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.health import faults
-from ringrift_cluster.controllers.health.faults import release_held_nodes, stop_hung_jobs
+from ringrift_cluster.controllers.health.faults import release_quarantined_nodes, stop_hung_jobs
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
@@ -45,17 +45,17 @@ def fail_on(cluster: Cluster, *peers: str) -> None:
 
 
 def lifted(cluster: Cluster) -> list[str]:
-    return [command.peer for command in release_held_nodes(cluster.state) if isinstance(command, DrainPeer)]
+    return [command.peer for command in release_quarantined_nodes(cluster.state) if isinstance(command, DrainPeer)]
 
 
-def test_nodes_are_let_go_of_once_more_than_half_of_their_sort_are_held_back() -> None:
+def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
     nodes = (node("v", slots=0), node("a"), node("b"), node("c"), node("d"), node("g", gpus=1))
     cluster = given(setting("limits", Limits(failures_before_hold=1)), *nodes)
     fail_on(cluster, "a", "b")
     assert lifted(cluster) == []
     fail_on(cluster, "c")
     assert lifted(cluster) == ["a", "b", "c"]
-    cluster.do(*release_held_nodes(cluster.state))
+    cluster.do(*release_quarantined_nodes(cluster.state))
     assert lifted(cluster) == []
     assert not any(peer.held_until_ms or peer.draining for peer in cluster.state.peers.values())
 
@@ -73,7 +73,7 @@ def test_a_node_that_an_operator_drains_stays_drained() -> None:
     assert lifted(cluster) == []
 
 
-def test_from_level_2_on_the_state_machine_sees_to_it() -> None:
+def test_from_level_2_the_state_machine_limits_quarantine() -> None:
     cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a", feature_level=2))
     fail_on(cluster, "a")
     cluster.do(RaiseFeatureLevel(2))

@@ -77,7 +77,7 @@ async def test_a_newer_beat_of_one_peer_replaces_the_one_that_waits_and_answers_
     ],
     ids=["a GPU of no name", "a count that is too large", "a number that no wire has", "text that is no UTF-8"],
 )
-async def test_a_beat_that_cannot_enter_the_log_is_refused_and_takes_no_other_with_it(beat: Beat) -> None:
+async def test_an_invalid_heartbeat_is_rejected_without_affecting_its_batch(beat: Beat) -> None:
     replica = await joined("a", "b")
     collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     good = asyncio.create_task(collector.record(Beat("a", 1)))
@@ -93,7 +93,7 @@ async def test_a_beat_that_cannot_enter_the_log_is_refused_and_takes_no_other_wi
 @pytest.mark.parametrize(
     ("beat", "code"), [(Beat("stranger", 1), Code.NOT_FOUND), (Beat("a", 0), Code.STALE_INCARNATION)]
 )
-async def test_a_beat_the_law_does_not_take_is_refused_alone(beat: Beat, code: Code) -> None:
+async def test_the_state_machine_rejects_only_the_offending_heartbeat(beat: Beat, code: Code) -> None:
     replica = await joined("a", "b")
     collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     refused = asyncio.create_task(collector.record(beat))
@@ -106,7 +106,7 @@ async def test_a_beat_the_law_does_not_take_is_refused_alone(beat: Beat, code: C
     assert caught.value.code == code
 
 
-async def test_a_beat_that_waited_too_long_for_its_turn_is_dropped_and_said_so() -> None:
+async def test_a_stale_heartbeat_is_dropped_and_reported() -> None:
     now = 0.0
     replica = await joined("a")
     collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: now)

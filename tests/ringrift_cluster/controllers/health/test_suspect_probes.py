@@ -61,7 +61,7 @@ async def probed(replica: MemoryReplica, while_asked: Callable[[], None], cut: s
 
 @pytest.fixture(autouse=True)
 def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(manager, "IDLE_S", 0.001)
+    monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0.001)
 
 
 async def test_a_suspect_that_answers_is_vouched_for() -> None:
@@ -70,7 +70,7 @@ async def test_a_suspect_that_answers_is_vouched_for() -> None:
     assert replica.machine.state.peers["f"].vouched_at_ms > 0
 
 
-async def test_who_no_longer_leads_when_the_suspect_answers_says_nothing() -> None:
+async def test_a_former_leader_does_not_vouch_for_a_suspect() -> None:
     replica = suspected()
     await probed(replica, lambda: replica.pretend(role="voter", leader_id="b"))
     assert replica.machine.state.peers["f"].vouched_at_ms == 0
@@ -94,7 +94,7 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
     seen = set()
     for _ in range(20):
         (suspect,) = suspect_probes.suspects(replica.machine.state, leader="n0")
-        assert len(suspect.helpers) == suspect_probes.HELPERS
+        assert len(suspect.helpers) == suspect_probes.INDIRECT_PROBERS
         seen |= {name for name, _ in suspect.helpers}
         replica.tick(1)
     assert seen == {f"n{number}" for number in range(1, 9)}

@@ -33,7 +33,7 @@ def test_games_in_the_totals_are_the_games_of_the_counted_files() -> None:
         assert totals.games > 0
 
 
-def test_a_policy_that_has_nothing_new_to_see_has_nothing_to_say() -> None:
+def test_controllers_propose_nothing_when_the_state_is_unchanged() -> None:
     fleet = Fleet()
     for _ in range(10):
         fleet.turn()
@@ -160,7 +160,7 @@ def test_a_training_that_became_a_dead_letter_is_tried_again_by_itself_after_a_w
     assert fleet.refused == []
 
 
-def test_an_operators_gauntlet_against_a_baseline_is_played_and_rejects_nobody_in_haste() -> None:
+def test_a_manual_baseline_gauntlet_does_not_reject_prematurely() -> None:
     fleet = Fleet()
     while not fleet.state.index.champions.get("connect4_2p"):
         fleet.turn()

@@ -127,11 +127,11 @@ class Mess:
         """Respond to the alert as an operator would: roll back to a former champion if possible, or upload the file."""
         state = self.fleet.state
         for config, lost in list(state.index.champions.items()):
-            if not availability.unserved(state, lost):
+            if not availability.is_unavailable(state, lost):
                 continue
             shelf = [state.models[digest] for _, digest in state.index.models[config]]
             former = [m.digest for m in shelf if m.status is ModelStatus.FORMER and m.digest in state.artifacts]
-            back = [digest for digest in former if not availability.unserved(state, digest)]
+            back = [digest for digest in former if not availability.is_unavailable(state, digest)]
             self.fleet.apply(
                 RollbackModel(config, back[-1], lost, "it is lost") if back else AddHolder(lost, self.some(self.alive))
             )
@@ -143,7 +143,7 @@ class Mess:
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long("simulate")) for seed in range(2, 24))]
 )
-def test_the_loop_goes_on_by_itself_after_whatever_befell_it(seed: int) -> None:
+def test_the_pipeline_recovers_automatically_from_random_faults(seed: int) -> None:
     mess = Mess(seed)
     for _ in range(300):
         mess.befall()

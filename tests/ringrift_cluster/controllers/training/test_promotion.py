@@ -14,7 +14,7 @@ from ringrift_cluster.controllers.training.promotion import (
     run_gauntlets,
     untested_candidates,
 )
-from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS
+from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
 from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder
@@ -72,10 +72,10 @@ def verdicts(cluster: Cluster) -> list[str]:
     return [str(row.status) for row in cluster.state.gauntlets.values()]
 
 
-def test_a_candidate_that_nobody_can_deliver_any_more_is_given_up_and_holds_up_nobody() -> None:
+def test_a_lost_candidate_is_abandoned_and_does_not_block_others() -> None:
     cluster = decided(league())
     assert len(waiting(cluster)) == 2
-    cluster.after(GIVE_UP_AFTER_MS - 2_000, beating=("a", "b"))
+    cluster.after(LOST_AFTER_MS - 2_000, beating=("a", "b"))
     assert run_gauntlets(cluster.state) == [], "its node may come back"
     cluster.after(2_000, beating=("a", "b"))
     decided(cluster)
@@ -85,7 +85,7 @@ def test_a_candidate_that_nobody_can_deliver_any_more_is_given_up_and_holds_up_n
 
 
 def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
-    cluster = decided(league()).after(GIVE_UP_AFTER_MS, beating=("a", "c"))
+    cluster = decided(league()).after(LOST_AFTER_MS, beating=("a", "c"))
     assert (run_gauntlets(cluster.state), rate_champions(cluster.state)) == ([], [])
     cluster.do(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
@@ -96,11 +96,11 @@ def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_r
 def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
     cluster = league()
     cluster.do(DropHolder(CANDIDATE, "c"), AddHolder(CANDIDATE, "worker"))
-    decided(cluster).after(GIVE_UP_AFTER_MS, beating=("a", "b"))
+    decided(cluster).after(LOST_AFTER_MS, beating=("a", "b"))
     assert (verdicts(cluster), len(waiting(decided(cluster)))) == ([GauntletStatus.RUNNING], 2)
 
 
-def test_evaluations_that_wait_for_a_test_that_is_over_are_cancelled_but_not_those_that_somebody_added() -> None:
+def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
     cluster = decided(league())
     (test,) = cluster.state.gauntlets
     cluster.do(item("mine", "evaluation", gauntlet=test))
@@ -131,7 +131,7 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
     cluster = league()
     cluster.do(*rate_champions(cluster.state))
     (name,) = (work for work in cluster.state.work if work.startswith("rating-"))
-    cluster.after(GIVE_UP_AFTER_MS, beating=("a", "c"))
+    cluster.after(LOST_AFTER_MS, beating=("a", "c"))
     assert [command.work for command in rate_champions(cluster.state) if isinstance(command, CancelWork)] == [name]
     cluster.do(*rate_champions(cluster.state))
     assert rate_champions(cluster.state) == []
@@ -206,7 +206,7 @@ def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> Non
 
 
 def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_waiting() -> None:
-    cluster = league_of("candidate").after(GIVE_UP_AFTER_MS + 200_000)
+    cluster = league_of("candidate").after(LOST_AFTER_MS + 200_000)
     cluster.do(DropHolder(CANDIDATE, "trainer"))
     assert untested_candidates(cluster.state, CONFIG) == []
     assert running(decided(cluster)) == []
@@ -270,7 +270,7 @@ def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games:
     assert cluster.state.models[CANDIDATE].status == ("champion" if games >= 100 else "candidate")
 
 
-def test_an_undecided_candidate_makes_way_and_is_tested_further_with_what_it_has_played() -> None:
+def test_an_undecided_candidate_yields_and_later_resumes_its_gauntlet() -> None:
     cluster = league_of("first", "second")
     key = f"config/{CONFIG}"
     config = cluster.state.configs()[CONFIG]

@@ -34,7 +34,7 @@ def weak_once(fleet: Fleet) -> str:
     return rollbacks(fleet)[0].detail["previous"]
 
 
-def test_a_champion_that_loses_to_the_one_before_it_gives_its_place_back_once() -> None:
+def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     fleet = Fleet(peers=WIDE, score=lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 3)
     loser = weak_once(fleet)
     (event,) = rollbacks(fleet)
@@ -72,7 +72,7 @@ def test_a_champion_as_strong_as_the_one_before_it_stays() -> None:
     assert rollbacks(fleet) == []
 
 
-def test_nobody_is_watched_where_the_budget_is_nought() -> None:
+def test_no_regression_check_runs_with_a_budget_of_zero() -> None:
     fleet = Fleet()
     for key, config in fleet.state.configs().items():
         off = replace(config, gate=replace(config.gate, watch_games=0))

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from ringrift_cluster.controllers.training.selfplay import divide, queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine.alarms.failing import PAUSE_MS
+from statemachine.alarms.failing import MIN_BACKOFF_MS
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -86,7 +86,7 @@ def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> Non
     assert len(place_work(cluster.state)) == 2
 
 
-def test_items_of_a_former_champion_that_can_be_had_and_those_of_others_stay() -> None:
+def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
     cluster = promoted()
     assert models_of_the_stock(cluster) == [NEW, NEW]
     cluster.do(item("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
@@ -97,7 +97,7 @@ def test_items_of_a_former_champion_that_can_be_had_and_those_of_others_stay() -
     ]
 
 
-def test_items_of_others_that_wait_for_ever_are_no_stock() -> None:
+def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
     cluster.do(*(item(f"theirs{n}", depends_on=("never",)) for n in range(5)))
     assert len(queue_selfplay(cluster.state)) == 2
@@ -105,7 +105,7 @@ def test_items_of_others_that_wait_for_ever_are_no_stock() -> None:
     assert len(queue_selfplay(cluster.state)) == 1
 
 
-def test_jobs_on_a_node_that_fell_silent_are_no_stock() -> None:
+def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
     cluster = promoted()
     cluster.do(*queue_selfplay(cluster.state))
     cluster.do(claimed("c1", "b", work_types=("selfplay",)), claimed("c2", "b", work_types=("selfplay",)))
@@ -151,7 +151,7 @@ def test_a_config_whose_items_always_fail_gets_one_at_a_time_after_a_pause() -> 
             assert isinstance(command, AddWork)
             cluster.do(structs.replace(command, max_attempts=1), claimed(command.work), failed(command.work))
     assert len(cluster.state.index.failed["selfplay", CONFIG]) == 4, "two and two, since each time two are in stock"
-    cluster.after(PAUSE_MS, beating=("a", "b"))
+    cluster.after(MIN_BACKOFF_MS, beating=("a", "b"))
     (command,) = queue_selfplay(cluster.state)
     cluster.do(command)
     assert queue_selfplay(cluster.state) == [], "one shows whether it works again"

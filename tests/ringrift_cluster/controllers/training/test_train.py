@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training, schedule
 from ringrift_cluster.controllers.training.window import window_games
-from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS, RETRY_AFTER_MS, STRANDED
+from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import idle_stage
 from statemachine.commands import Command, command_problem, encode_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
@@ -82,7 +82,7 @@ def test_older_games_take_the_place_of_those_that_are_lost() -> None:
     assert files == [digest_of(f"g{n}") for n in range(9)], "the window is as full as it can be"
 
 
-def test_a_training_goes_on_from_the_newest_model_that_can_be_had_and_never_from_nought() -> None:
+def test_training_resumes_from_the_newest_available_model() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
     cluster.do(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
     cluster.do(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
@@ -153,7 +153,7 @@ def test_files_that_only_an_object_store_has_are_trained_on() -> None:
 def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> None:
     cluster = played(("g0", "a"), ("g1", "a"), ("lost", "b"))
     cluster.do(waiting := wanted(cluster))
-    cluster.after(GIVE_UP_AFTER_MS - 2_000, beating=("a",))
+    cluster.after(LOST_AFTER_MS - 2_000, beating=("a",))
     assert queue_training(cluster.state) == [], "the node may come back"
     cluster.after(2_000, beating=("a",))
     (command,) = queue_training(cluster.state)
@@ -163,28 +163,28 @@ def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> Non
     assert inputs(wanted(cluster))[0] == [digest_of("g0"), digest_of("g1")]
 
 
-def test_a_stage_without_files_says_for_as_long_as_they_are_gone_why_nothing_is_queued() -> None:
+def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None:
     cluster = played(("g0", "b"), ("g1", "b"))
     cluster.do(wanted(cluster))
-    cluster.after(GIVE_UP_AFTER_MS, beating=("a",))
+    cluster.after(LOST_AFTER_MS, beating=("a",))
     cluster.do(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
-        assert STRANDED in idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training")
+        assert LOST_INPUT_REASON in idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training")
         cluster.after(2 * RETRY_AFTER_MS, beating=("a",))
 
 
-def test_what_an_object_store_has_and_what_others_added_is_not_given_up() -> None:
+def test_user_items_and_items_with_files_in_a_store_are_not_cancelled() -> None:
     store = f"{STORE}s3"
     cluster = played(("g0", "a"), ("g1", "b"))
     cluster.do(AddHolder(digest_of("g1"), store), node("gate", labels=(store,)))
     cluster.do(wanted(cluster))
-    cluster.after(GIVE_UP_AFTER_MS, beating=("a",))
+    cluster.after(LOST_AFTER_MS, beating=("a",))
     assert queue_training(cluster.state) == []
     mine = played(("g0", "a"), ("g1", "b"))
     theirs = wanted(mine)
     mine.do(item("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
-    mine.after(GIVE_UP_AFTER_MS, beating=("a",))
+    mine.after(LOST_AFTER_MS, beating=("a",))
     assert queue_training(mine.state) == []
 
 
@@ -258,7 +258,7 @@ def test_the_window_grows_with_the_games_played_and_more_slowly_the_more_there_a
     assert window_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
 
 
-def test_steps_follow_the_new_games_and_what_overflows_is_not_caught_up_on() -> None:
+def test_steps_scale_with_new_games_and_the_excess_is_dropped() -> None:
     rules = Training(Stage("run"), games_between=200, steps_per_thousand_games=500)
     assert schedule(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {"steps": "100"}
     assert schedule(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {"steps": "150"}

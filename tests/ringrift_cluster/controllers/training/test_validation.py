@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import pipeline
 from ringrift_cluster.controllers.training.validation import validate_models
-from ringrift_cluster.controllers.work_items import STRANDED
+from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import Reasons
 from statemachine import queries
 from statemachine.alarms.current import alarms
@@ -59,7 +59,7 @@ def until_judged(fleet: Fleet, turns: int = 60) -> ModelStatus:
     return fleet.state.models[NOISE].status
 
 
-def test_a_file_that_is_no_model_is_refused_within_seconds_and_holds_up_nobody() -> None:
+def test_an_invalid_model_file_is_rejected_quickly_and_blocks_nothing() -> None:
     fleet = learning()
     fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
     began = fleet.state.now_ms
@@ -117,7 +117,7 @@ def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
         one for one in validate_models(fleet.state) if isinstance(one, AddWork) and one.inputs[0].digest == NOISE
     )
     fleet.apply(match, DropHolder(NOISE, "node-0"))
-    assert CancelWork(match.work, STRANDED) in validate_models(fleet.state)
+    assert CancelWork(match.work, LOST_INPUT_REASON) in validate_models(fleet.state)
     for _ in range(5):
         fleet.turn()
     assert fleet.state.work[match.work].status == "cancelled"

@@ -182,7 +182,7 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
         await worker.runs(WAIT)
         digest = await save(cluster, directory, "1")
         await eventually(lambda: events(cluster, "CheckpointNotSaved"))
-        assert requested.count(digest) >= checkpoint_replication.REPORT_AFTER
+        assert requested.count(digest) >= checkpoint_replication.FAILURES_BEFORE_REPORT
         (runner,) = worker.agent.runners.values()
         current = runner.job
         # The runner's reports now carry the wrong fencing token.

@@ -57,7 +57,7 @@ def made(root: Path, **files: str) -> Checkpoint:
     return found
 
 
-def test_what_is_packed_on_one_node_is_unpacked_on_another_with_its_times(tmp_path: Path) -> None:
+def test_checkpoint_keeps_its_timestamps_on_another_node(tmp_path: Path) -> None:
     here = made(tmp_path / "a", net="weights", **{"deep/log": "lines"})
     os.utime(here.path / "net", (1_000_000, 1_000_000))
     packed = here.pack()
@@ -67,15 +67,15 @@ def test_what_is_packed_on_one_node_is_unpacked_on_another_with_its_times(tmp_pa
     assert file is not None
     assert file.stat().st_size == size
     there = made(tmp_path / "b", old="of an earlier attempt")
-    assert not there.goes_on_from(digest)
+    assert not there.is_based_on(digest)
     there.unpack(file, digest)
-    assert there.goes_on_from(digest)
+    assert there.is_based_on(digest)
     assert sorted(p.name for p in there.path.rglob("*") if p.is_file()) == [".saved", "log", "net"]
     assert (there.path / "net").stat().st_mtime == 1_000_000
     assert there.pack() == packed, "the same content is the same file"
 
 
-def test_an_empty_checkpoint_is_none_and_two_items_never_share_one(tmp_path: Path) -> None:
+def test_empty_checkpoint_is_ignored_and_items_never_share_one(tmp_path: Path) -> None:
     assert Checkpoint(tmp_path, "w", blobs_of(tmp_path)).pack() is None
     one, other = made(tmp_path, net="weights"), Checkpoint(tmp_path, "v", blobs_of(tmp_path))
     other.path.mkdir(parents=True)
@@ -129,7 +129,7 @@ def ready(cluster: MemoryCluster) -> bool:
     return cluster.work("w").ready_at_ms <= cluster.state.now_ms
 
 
-def test_work_goes_on_elsewhere_from_where_it_was_stopped(tmp_path: Path) -> None:
+def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: Node, other: Node) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")
@@ -149,7 +149,7 @@ def test_work_goes_on_elsewhere_from_where_it_was_stopped(tmp_path: Path) -> Non
     run(lambda: two_nodes(tmp_path, go))
 
 
-def test_a_node_whose_drain_is_over_gives_its_work_back_with_what_it_has(tmp_path: Path) -> None:
+def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: Node, _: Node) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")
@@ -163,7 +163,7 @@ def test_a_node_whose_drain_is_over_gives_its_work_back_with_what_it_has(tmp_pat
     run(lambda: two_nodes(tmp_path, go))
 
 
-def test_a_checkpoint_that_nobody_can_give_holds_nothing_up(tmp_path: Path) -> None:
+def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: Node, other: Node) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")

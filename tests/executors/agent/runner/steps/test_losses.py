@@ -23,7 +23,7 @@ for step in (2, 3):
 def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.agent.agent.LOSSES_EVERY_S", 0.05)
+    monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 0.05)
 
     def steps() -> list[int]:
         return [point.step for point in LossFiles(tmp_path / "n").points("", "w")]
@@ -41,7 +41,7 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             await one.says(job.job, "step 2")
             await one.again()
             await eventually(lambda: steps() == [1, 2])
-            monkeypatch.setattr("executors.agent.agent.LOSSES_EVERY_S", 600.0)
+            monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 600.0)
             (tmp_path / "3").touch()
             await eventually(lambda: steps() == [1, 2, 3])
             assert [path.name for path in (tmp_path / "n" / "losses" / "other").iterdir()] == ["w"]

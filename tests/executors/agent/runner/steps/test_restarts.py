@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from executors.agent.reconcile import AgentView, view_of
-from executors.agent.runner.restart_policy import after_restarts
+from executors.agent.reconcile import AgentView, read_agent_view
+from executors.agent.runner.restart_policy import with_restart_count
 from executors.jobs.logs import Logs
 from executors.machine import host
 from executors.process import control as process_control
@@ -28,7 +28,7 @@ from tests.executors.memory import eventually
 from tests.executors.restarting import FLAKY, LATER, SOON, end_wait, place, restarting, starts
 
 
-async def test_a_program_that_fails_twice_and_then_does_well_is_one_job_that_counts_once(tmp_path: Path) -> None:
+async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 3, SOON)
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
@@ -56,7 +56,7 @@ async def test_a_program_that_fails_twice_and_then_does_well_is_one_job_that_cou
         assert not one.agent.context.state_db.entries()
 
 
-async def test_a_program_that_never_does_well_is_reported_once_with_the_evidence_of_its_last_start(
+async def test_persistent_failure_is_reported_once_with_the_last_error(
     tmp_path: Path,
 ) -> None:
     async with node(tmp_path) as one:
@@ -64,7 +64,7 @@ async def test_a_program_that_never_does_well_is_reported_once_with_the_evidence
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
-        assert after_restarts(2, "") in row.error
+        assert with_restart_count(2, "") in row.error
         assert row.exit_code == 1
         assert "start 3 was in vain" in row.error
         assert len(starts(tmp_path)) == 3
@@ -85,7 +85,7 @@ ONCE = [
 
 
 @pytest.mark.parametrize(("error_class", "code", "restart", "codes"), ONCE, ids=[row[0] for row in ONCE])
-async def test_what_would_end_like_that_again_is_reported_at_once(
+async def test_deterministic_failure_is_reported_without_a_restart(
     tmp_path: Path, error_class: str, code: str, restart: Restart | None, codes: dict[int, Any] | None
 ) -> None:
     async with node(tmp_path) as one:
@@ -163,14 +163,12 @@ ENDS = [
 
 
 @pytest.mark.parametrize(("end", "reason"), [row[1:] for row in ENDS], ids=[row[0] for row in ENDS])
-async def test_the_end_of_a_wait_is_the_report_of_the_failure_that_was_waited_for(
-    tmp_path: Path, end: Any, reason: str | None
-) -> None:
+async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path, end: Any, reason: str | None) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
         end(one, job)
-        reason = reason or view_of(one.cluster.state, "n1").closed
+        reason = reason or read_agent_view(one.cluster.state, "n1").closed
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
@@ -183,7 +181,7 @@ async def test_the_end_of_a_wait_is_the_report_of_the_failure_that_was_waited_fo
         assert saved == ([] if one.cluster.work("w").status is WorkStatus.CANCELLED else ["checkpoint"])
 
 
-async def test_a_job_that_is_given_away_while_it_waits_is_forgotten(tmp_path: Path) -> None:
+async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
@@ -200,7 +198,7 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
         one.cluster.cut = True
         await eventually(lambda: one.cluster.refused)
         assert one.agent.status().waiting == 1
-        one.agent.context.heard_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
+        one.agent.context.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
         await eventually(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
         one.cluster.cut = False
@@ -209,7 +207,7 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
         assert len(starts(tmp_path)) == 1
 
 
-async def test_a_restart_asks_the_log_first_though_the_nodes_view_still_shows_the_job(tmp_path: Path) -> None:
+async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))

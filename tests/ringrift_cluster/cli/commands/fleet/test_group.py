@@ -18,7 +18,7 @@ from ringrift_cluster.autoscaler.costs import RentalCosts
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet import install
-from ringrift_cluster.cli.commands.fleet.install import place_of
+from ringrift_cluster.cli.commands.fleet.install import resolve_machine
 from ringrift_cluster.cli.commands.fleet.update import outcome_of
 from ringrift_cluster.fleet.inventory import known_at
 from ringrift_cluster.fleet.ssh import Access
@@ -131,7 +131,7 @@ def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: C
     assert not re.search("fleet (give-back|install)", fleet("list"))
 
 
-def test_a_type_that_is_left_alone_is_tried_again_when_an_operator_says_so(fleet: Callable[..., str]) -> None:
+def test_operator_can_retry_a_suspended_machine_type(fleet: Callable[..., str]) -> None:
     assert mentions(fleet("scaling", "--retry", "cpu", code=5), "cpu l4")
     said = fleet("scaling", "--retry", "l4")
     assert mentions(said, "5 40 900")
@@ -186,7 +186,7 @@ KNOWN = Fleet([MachineView("gpu-1", Machine(address="10.0.0.1", user="root"), 4,
     ],
 )
 def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, port, user):
-    place = place_of(text, KNOWN)
+    place = resolve_machine(text, KNOWN)
     assert (place.name, place.machine.address, place.machine.port, place.machine.user) == (name, address, port, user)
     assert place.version == (4 if name == "gpu-1" else 0)
 
@@ -197,9 +197,9 @@ def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_
     assert known_at(machine, 3) == machine
 
 
-def test_a_name_that_nobody_knows_says_what_to_write():
+def test_unknown_machine_name_gets_a_usage_hint():
     with pytest.raises(ValueError, match="NAME=USER@ADDRESS"):
-        place_of("gpu-3", KNOWN)
+        resolve_machine("gpu-3", KNOWN)
 
 
 @pytest.mark.parametrize(

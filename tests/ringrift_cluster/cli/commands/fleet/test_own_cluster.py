@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import Created, created_lines
+from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, created_lines
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliCall
 from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
@@ -59,16 +59,18 @@ def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
     own.keep_addresses(OWN.split(","))
     rows = [VoterRow(name, "", f"https://{name}:1", "", "voter", "voter", 0, 0, 0) for name in "de"]
     client: Any = SimpleNamespace(voters=lambda: VoterList(rows, 1, "d"))
-    CliCall("https://10.0.0.9:8770").follow_voters(client)
+    CliCall("https://10.0.0.9:8770").save_voter_addresses(client)
     assert own.addresses() == OWN, "it was another cluster"
-    CliCall("https://10.0.0.1:8770").follow_voters(client)
+    CliCall("https://10.0.0.1:8770").save_voter_addresses(client)
     assert own.addresses() == "https://d:1,https://e:1"
 
 
-def test_what_needs_a_hand_is_said_below_a_new_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_required_manual_steps_are_printed_after_cluster_creation(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in OF_COMMANDS:
         monkeypatch.delenv(name, raising=False)
-    made = Created("https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], [])
+    made = CreatedCluster(
+        "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], []
+    )
     (line,) = [line for line in created_lines(made) if "ringrift-node" in line]
     assert made.next in line
     monkeypatch.setenv("RINGRIFT_API", "elsewhere:1")

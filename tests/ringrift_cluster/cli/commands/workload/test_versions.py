@@ -74,7 +74,7 @@ def committed(checkout: Path) -> str:
     return git(checkout, "rev-parse", "HEAD")
 
 
-def test_all_stages_run_the_version_that_one_command_brings_and_another_takes_back(
+def test_all_stages_follow_version_update_and_rollback(
     checkout: Path, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = git(checkout, "rev-parse", "HEAD")
