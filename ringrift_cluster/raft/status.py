@@ -160,7 +160,7 @@ OUTAGE_LOG_DELAY_S = 5.0
 
 
 class QuorumLog:
-    """Logs one message when the leader or a voter has been unreachable for `OUTAGE_LOG_DELAY_S`, and one on recovery."""
+    """Logs one message when the leader or a voter is unreachable for `OUTAGE_LOG_DELAY_S`, and one on recovery."""
 
     def __init__(self, now: float) -> None:
         #: When a leader was last known, or when the voter started.
