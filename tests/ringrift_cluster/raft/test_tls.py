@@ -142,7 +142,7 @@ class Moving(Certified):
 async def test_a_voter_without_tls_is_dialled_without_it_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for pause in ("RETRY_MIN_S", "RETRY_MAX_S", "LET_DIAL_S"):
+    for pause in ("RETRY_MIN_S", "RETRY_MAX_S", "SECOND_DIALER_DELAY_S"):
         monkeypatch.setattr(f"ringrift_cluster.raft.transport.{pause}", 3_600)
     async with Moving(tmp_path) as cluster:
         cluster.stage["a"] = "both"
