@@ -227,7 +227,7 @@ def test_unused_inputs_are_evicted_least_recently_used_first(post: HostServer, t
 
 def test_the_server_program_ends_after_a_time_without_requests(tmp_path: Path) -> None:
     code = (
-        "import sys; from executors.drivers.ssh.remote import server; server.IDLE_S = 1; "
+        "import sys; from executors.drivers.ssh.remote import server; server.IDLE_TIMEOUT_S = 1; "
         f"server.main({str(tmp_path)!r}, sys.stdin.buffer, sys.stdout.buffer)"
     )
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
