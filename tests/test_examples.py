@@ -117,7 +117,8 @@ print(f"{wins} won, {games - wins} lost, 0 drawn")""",
 
 @pytest.mark.cluster
 def test_the_engine_of_the_readme_gets_a_better_model(tmp_path: Path) -> None:
-    (stages,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL | re.M)
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    (stages,) = re.findall(r"^ *```toml\n(.*?)^ *```", readme, re.DOTALL | re.M)
     project = tmp_path / "othello"
     project.mkdir()
     (project / "ringrift.toml").write_text(stages)
