@@ -123,7 +123,7 @@ def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str]
 
 
 def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: Callable[..., str]) -> None:
-    assert "fleet give-back rented-0badcafe" in fleet("list")
+    assert "fleet terminate rented-0badcafe" in fleet("list")
     assert "rented-89abcdef-1" in fleet("give-back", "rented-89abcdef-1", code=1)
     assert "rented-0badcafe" in fleet("give-back", "rented-0badcafe")
     (row,) = json.loads(fleet("list", "--json"))["machines"]

@@ -73,7 +73,7 @@ def test_a_parameter_is_taken_under_the_name_that_it_had(tmp_path: Path) -> None
         ({}, (), "{games}"),
         ({"summary": "games"}, ("-p", "games=1"), "summary"),
         ({"arg": 1}, ("-p", "games=1"), "arg"),
-        ({}, ("-p", "games"), "games name=value"),
+        ({}, ("-p", "games"), "games NAME=VALUE"),
         ({}, ("-i", "data=/nowhere/at/all"), "/nowhere/at/all"),
     ],
 )
