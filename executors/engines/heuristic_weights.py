@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec import Struct
 
+from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Dimension
 
@@ -64,7 +65,7 @@ def decode(text: bytes | str) -> dict[str, float]:
     try:
         weights = _decode(text).profiles[PROFILE].weights
     except (*UNDECODABLE, KeyError) as error:
-        raise ValueError(f"no valid weights: {error}") from error
+        raise ValueError(f"no valid weights: {decoder_errors.explain(error)}") from error
     if out_of_range := [name for name, value in weights.items() if not abs(value) <= MAX_ABS_WEIGHT]:
         raise ValueError(f"an out-of-range weight {out_of_range[0]!r} (expected {-MAX_ABS_WEIGHT} to {MAX_ABS_WEIGHT})")
     return weights

@@ -14,6 +14,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta, Struct
 
+from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 
 #: Limits for one game.
@@ -72,7 +73,10 @@ def read(output: bytes) -> tuple[Position, ...]:
             positions.append(_decode(line))
         except UNDECODABLE as error:
             excerpt = line[:80].decode("utf-8", "replace")
-            raise NoPositions(f"line {number} of the program's output is not a position: {error}: {excerpt}") from None
+            problem = decoder_errors.explain(error)
+            raise NoPositions(
+                f"line {number} of the program's output is not a position: {problem}: {excerpt}"
+            ) from None
     return tuple(positions)
 
 

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from executors.engines.positions import Column, Position, Row
+from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 
 #: Maximum number of moves in a game, and maximum size of a response.
@@ -66,7 +67,9 @@ def read(line: bytes) -> Turn:
         turn = _decode_turn(line)
     except UNDECODABLE as error:
         excerpt = line[:80].decode("utf-8", "replace").strip()
-        raise NoTurn(f"the program's response is not a valid position: {error}: {excerpt}") from None
+        raise NoTurn(
+            f"the program's response is not a valid position: {decoder_errors.explain(error)}: {excerpt}"
+        ) from None
     if turn.moves and not turn.player:
         raise NoTurn("the program's response does not specify the player to move; set `player`, starting from 1")
     if turn.moves and turn.choice not in turn.moves:

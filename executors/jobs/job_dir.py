@@ -40,7 +40,7 @@ from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.process import control as process_control
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 from executors.storage.store import BlobStore, FileTooLarge
-from executors.text import lenient_json
+from executors.text import decoder_errors, lenient_json
 from executors.types import Progress
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import Assignment
@@ -182,7 +182,7 @@ class JobDir:
             try:
                 totals = _decode_progress(line)
             except UNDECODABLE as error:
-                problem = problem or _invalid_progress_message(line, str(error))
+                problem = problem or _invalid_progress_message(line, decoder_errors.explain(error))
                 continue
             if totals.counts or totals.total:
                 break

@@ -32,6 +32,7 @@ from executors.process.shim_client import ExitRecord
 from executors.results import outcome, summary
 from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import SummaryValues
+from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.work import Work
 from statemachine.settings.templates import OutputRule, Template
@@ -311,5 +312,5 @@ def _parse_command_result(program: str, printed: bytes) -> ResultFile:
         try:
             return outcome.decode_result(text)
         except UNDECODABLE as error:
-            problem = str(error)
+            problem = decoder_errors.explain(error)
     raise NoResult(f"the result command {program} did not print a valid result: {problem}")

@@ -36,7 +36,7 @@ from executors.jobs.templates import parse_config_key
 from executors.machine.gpu.errors import INCOMPATIBLE_GPU
 from executors.process.shim_client import ExitRecord
 from executors.results import summary
-from executors.text import lenient_json
+from executors.text import decoder_errors, lenient_json
 from statemachine.commands.jobs import FailJob
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.jobs import Job
@@ -277,7 +277,7 @@ def _validate_result(
     try:
         result_file = decode_result(result)
     except UNDECODABLE as error:
-        return no_output(f"invalid result.json: {error}")
+        return no_output(f"invalid result.json: {decoder_errors.explain(error)}")
     for output in result_file.outputs:
         if not is_inside_out_dir(output.path):
             return no_output(f"result.json lists the output {output.path!r}, which is outside out/")

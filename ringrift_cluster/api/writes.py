@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from executors.text import decoder_errors
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.errors import rejection_problem
 from ringrift_cluster.api.feature_levels import feature_level_errors
@@ -44,7 +45,9 @@ def _authorize_and_encode(call: Call, command: Command) -> CheckedCommand:
     try:
         data = CheckedCommand(encode_command(command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
-        raise Problem(Code.INVALID, f"invalid {command.__struct_config__.tag} command: {error}") from None
+        raise Problem(
+            Code.INVALID, f"invalid {command.__struct_config__.tag} command: {decoder_errors.explain(error)}"
+        ) from None
     if len(data) > MAX_COMMAND_BYTES:
         raise Problem("too_large", f"the command is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
     return data

@@ -22,6 +22,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
+from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
 from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
 
@@ -146,7 +147,7 @@ class Provider:
         try:
             return decode_output(out, output_type)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise ProviderFailed(f"`{verb}` printed invalid output: {error}") from error
+            raise ProviderFailed(f"`{verb}` printed invalid output: {decoder_errors.explain(error)}") from error
 
 
 def decode_output(out: bytes, output_type: Any) -> Any:

@@ -509,7 +509,9 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
         reason = first_error["msg"].removeprefix("Value error, ")
         invalid_value = str(first_error["input"]) if isinstance(first_error["input"], Path) else first_error["input"]
         value_text = "" if _is_secret(name) else f" {invalid_value!r}"
-        raise SettingsError(f"Invalid {name}{value_text}: {_lowercase_first(reason)}.") from error
+        is_from_file = name in file and name not in explicit_flags and file[name] == first_error["input"]
+        source = f" in the settings file {path}" if is_from_file else ""
+        raise SettingsError(f"Invalid {name}{value_text}{source}: {_lowercase_first(reason)}.") from error
 
 
 def _is_secret(name: str) -> bool:

@@ -44,7 +44,7 @@ import shlex
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
@@ -53,10 +53,12 @@ from msgspec.structs import replace
 from executors.jobs import templates
 from executors.text import files as text_files
 from executors.text.suggestions import known_names, similar
-from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.decoding import decode_setting, describe_error
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
+
+T = TypeVar("T")
 
 FILE = "ringrift.toml"
 #: The required stages. Tables with other names are preprocessing stages.
@@ -229,7 +231,7 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY)]
     names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
-        project_file = msgspec.convert(tables, _ProjectFile)
+        project_file = _convert(tables, _ProjectFile, "")
         project_file.build.built_python()
         stages = [_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
@@ -325,6 +327,14 @@ def _table(file: Path) -> dict[str, Any]:
         raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
 
+def _convert(table: Mapping[str, Any], kind: type[T], name: str) -> T:
+    """Convert the TOML table `name` to `kind`. Raises ValueError."""
+    try:
+        return msgspec.convert(table, kind)
+    except msgspec.ValidationError as error:
+        raise ValueError(describe_error(error, kind, root=name)) from error
+
+
 def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
     """Build a stage from its table in `ringrift.toml`. Raises ValueError or BadProject."""
     fields = (
@@ -333,7 +343,7 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
     )
     if unknown_name := next((field for field in table if field not in fields), ""):
         raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names(unknown_name, fields)}")
-    stage_fields = msgspec.convert(table, _Stage)
+    stage_fields = _convert(table, _Stage, name)
     if bool(stage_fields.run) == bool(stage_fields.template):
         choices = known_names(name, (*STAGES, "loop", "loop_on_cpu"))
         hint = "" if name in STAGES else f". This section is read as a preprocessing stage{choices}"

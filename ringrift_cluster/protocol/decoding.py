@@ -10,13 +10,13 @@ from typing import Any, TypeVar, get_args
 import msgspec
 from msgspec import Struct, inspect
 
+from executors.text import decoder_errors
 from executors.text import files as text_files
 from executors.text.suggestions import known_names
 from ringrift_cluster.compat.names import FIELDS
 from statemachine.errors import UNDECODABLE
 from statemachine.feature_levels import NEWEST, type_at
 from statemachine.settings import codec as settings_codec
-from statemachine.types import HEX, HEX_OR_NOTHING, NAME
 
 T = TypeVar("T")
 
@@ -24,12 +24,6 @@ T = TypeVar("T")
 MAX_RENAMED = 8
 #: Maximum size of malformed JSON that is parsed a second time to produce a better error message.
 MAX_EXPLAINED_BYTES = 1 << 20
-#: Human-readable descriptions of the string patterns, for error messages.
-PATTERN_DESCRIPTIONS = {
-    NAME: "a name (letters, digits and . _ : @ / + -, starting with a letter or digit)",
-    HEX: "a sha256 (64 lower-case hex digits)",
-    HEX_OR_NOTHING: "a sha256 (64 lower-case hex digits)",
-}
 
 _UNKNOWN_FIELD = re.compile(r"Object contains unknown field `(.*?)`(?: - at `\$(.*)`)?", re.DOTALL)
 _INVALID_ENUM_VALUE = re.compile(r"Invalid enum value '?(.*?)'?(?: - at `\$(.*)`)?", re.DOTALL)
@@ -87,15 +81,13 @@ def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
         raise ValueError(f"setting {name}: {describe_error(error.__cause__, kind)}") from error.__cause__
 
 
-def describe_error(error: Exception, kind: Any = None) -> str:
-    """Return a readable message for a failure to decode `kind`, with regular expressions replaced by descriptions."""
-    text = str(error)
-    if match := _UNKNOWN_FIELD.fullmatch(text):
+def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:
+    """Return the message of `decoder_errors.explain`, followed by the names or values that `kind` allows."""
+    text = decoder_errors.explain(error, root)
+    if match := _UNKNOWN_FIELD.fullmatch(str(error)):
         return text + known_names(match[1], _fields(kind, match[2] or ""), FIELDS.get(match[1], ()))
-    if match := _INVALID_ENUM_VALUE.fullmatch(text):
+    if match := _INVALID_ENUM_VALUE.fullmatch(str(error)):
         return text + known_names(match[1], _allowed_values(kind, match[2] or ""))
-    for pattern, description in PATTERN_DESCRIPTIONS.items():
-        text = text.replace(f"`str` matching regex {pattern!r}", description)
     return text
 
 

@@ -35,7 +35,7 @@ def parse_range(name: str, text: str) -> Range:
     try:
         return msgspec.convert(fields, Range, strict=False)
     except msgspec.ValidationError as error:
-        raise ValueError(describe_error(error, Range)) from error
+        raise ValueError(describe_error(error, Range, root="")) from error
 
 
 def dimension(name: str, value_range: Range) -> Dimension:

@@ -22,6 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from executors.storage.store import BlobStore, WrongDigest
+from executors.text import decoder_errors
 from statemachine import snapshot_format
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
@@ -153,7 +154,7 @@ def _decode_manifest(text: bytes) -> BackupManifest:
             raise SnapshotDamaged(f"{MANIFEST} has an unexpected set of fields: {', '.join(fields)}")
         return msgspec.convert(fields, BackupManifest)
     except UNDECODABLE as error:
-        raise SnapshotDamaged(f"{MANIFEST} cannot be decoded: {error}") from error
+        raise SnapshotDamaged(f"{MANIFEST} cannot be decoded: {decoder_errors.explain(error)}") from error
 
 
 def _copy(source: IO[bytes], write: Callable[[bytes], object]) -> None:

@@ -9,6 +9,7 @@ import msgspec
 from fastapi import APIRouter, Response
 from msgspec import Meta, Struct
 
+from executors.text import decoder_errors
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
 from ringrift_cluster.api.openapi import consumes, produces
 from ringrift_cluster.api.routing import ApiRoute
@@ -123,7 +124,7 @@ async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
         try:
             checked = commands[number] = CheckedCommand(data)
         except msgspec.MsgspecError as error:
-            raise Problem(Code.INVALID, f"command {number}: {error}") from None
+            raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
         if authorizer is not None:
             allowed = authorizer.authorize_command(call.caller, checked.command)
             if allowed is not checked.command:

@@ -127,7 +127,7 @@ def _parse_needs(text: str) -> Needs | None:
     try:
         return msgspec.convert(fields, Needs, strict=False)
     except msgspec.ValidationError as error:
-        raise fail(f"invalid --needs: {describe_error(error, Needs)}.", EXIT_USAGE) from error
+        raise fail(f"invalid --needs: {describe_error(error, Needs, root='')}.", EXIT_USAGE) from error
 
 
 def _parse_input(text: str, config: str, client: Client) -> NewInput:

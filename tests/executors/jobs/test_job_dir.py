@@ -51,7 +51,7 @@ def test_progress_is_read_as_programs_write_it(folder: JobDir) -> None:
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ('{"counts": {"loss": NaN}}', "Expected `int`, got `str`"),
+        ('{"counts": {"loss": NaN}}', "an integer, not a string"),
         ('{"step": 3}', "counts"),
         ("step 3", "JSON"),
     ],

@@ -178,7 +178,7 @@ async def test_a_provider_that_answers_nonsense_or_fails_is_quoted(tmp_path: Pat
     script = tmp_path / "provider.py"
     script.write_text("import sys\nif sys.argv[1] == 'list': print('{}')\nelse: sys.exit('no credentials')\n")
     provider = Provider(("{python}", str(script)))
-    with pytest.raises(ProviderFailed, match="Expected `array`"):
+    with pytest.raises(ProviderFailed, match="a list"):
         await provider.list()
     with pytest.raises(ProviderFailed, match="no credentials"):
         await provider.types()
@@ -389,8 +389,8 @@ async def test_harmless_oddities_of_an_answer_are_taken(tmp_path: Path, printed:
 @pytest.mark.parametrize(
     ("printed", "why"),
     [
-        ("", "got `null`"),
-        ("{}", "Expected `array`"),
+        ("", "null"),
+        ("{}", "a list"),
         ('[{"name": "r", "id": 1.5}]', r"\$\[0\]\.id"),
         ('[{"id": 1', "truncated"),
         ('noise\n[{"id": []}]', r"\$\[0\]\.id"),

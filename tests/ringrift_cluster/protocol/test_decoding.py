@@ -100,7 +100,7 @@ def test_a_field_that_is_given_under_both_names_is_refused() -> None:
 
 def test_another_name_beside_a_value_of_the_wrong_type_is_an_error_of_the_value() -> None:
     kind = list[Outer]
-    with pytest.raises(Undecodable, match="Expected `array`, got `int`"):
+    with pytest.raises(Undecodable, match="a list, not an integer"):
         decode_json(msgspec.json.Decoder(kind).decode, b'[{"rows": [{"config_key": "b"}]}, {"rows": 5}]', kind)
 
 
@@ -128,7 +128,7 @@ def test_a_setting_names_its_known_fields() -> None:
         (b'{"config": "a",}', r"\b1\b.*\b16\b"),
         ('{"config": "ü"}'.encode("cp1252"), r"(?=.*UTF-8).*\b1\b.*\b13\b"),
         (b"\xef\xbb\xbf{}", "UTF-8"),
-        (b'{"config": 1}', "Expected `str`, got `int`"),
+        (b'{"config": 1}', "a string, not an integer"),
     ],
 )
 def test_invalid_json_is_explained(raw: bytes, said: str) -> None:
