@@ -26,7 +26,7 @@ from statemachine.schema.plans import PlanStatus
 from statemachine.state import State
 from statemachine.types import Format
 
-router = APIRouter(tags=["tests of two players"], route_class=ApiRoute)
+router = APIRouter(tags=["abtests"], route_class=ApiRoute)
 
 
 @router.post("/abtest/create", dependencies=[SUBMIT])

@@ -82,7 +82,7 @@ async def undrain(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
     return await commit_once(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
 
 
-router = APIRouter(tags=["peers"], route_class=ApiRoute)
+router = APIRouter(tags=["nodes"], route_class=ApiRoute)
 
 
 @router.get("/peers", dependencies=[READ])

@@ -46,7 +46,7 @@ from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Needs
 
-router = APIRouter(tags=["tournaments on hosts"], route_class=ApiRoute)
+router = APIRouter(tags=["ssh-tournaments"], route_class=ApiRoute)
 
 
 @router.post("/ssh_tournament/run", dependencies=[SUBMIT])
