@@ -488,7 +488,7 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
         except OSError as error:
             raise SettingsError(
                 f"The settings file {path} cannot be read ({diagnose_error(path, error)});"
-                " check --config or RINGRIFT_CONFIG."
+                " check --config-file or RINGRIFT_CONFIG."
             ) from error
         except text_files.BadText as error:
             raise SettingsError(f"The settings file {path} is not valid TOML: {error}.") from error

@@ -81,7 +81,7 @@ def _failed_tests(state: State) -> Iterator[Alarm]:
     undecided = [(failure, key) for key in state.configs() for failure in untested(state, key, MAX_ITEMS)]
     if undecided:
         (_, digest, reason), key = max(undecided)
-        command = f"`ringrift-node gauntlet run {key} --model {digest}`"
+        command = f"`ringrift-node gauntlet start {key} --model {digest}`"
         retry_hint = f"; to retry now, run {command}" if champion(state, key) else ""
         subject = "model is" if len(undecided) == 1 else "models are"
         text = f"{len(undecided)} candidate {subject} undecided because gating failed (latest: {digest[:12]} of {key})"
@@ -134,6 +134,6 @@ def _rolled_back(state: State) -> Iterator[Alarm]:
         text = (
             f"{len(rollbacks)} {'config was' if len(rollbacks) == 1 else 'configs were'} rolled back to the previous "
             f"champion (latest: {key}); generation {generation} lost to its predecessor "
-            f"(see {name} in `ringrift-node gauntlet results`)"
+            f"(see {name} in `ringrift-node gauntlet list`)"
         )
         yield Alarm.of("rolled_back", len(rollbacks), text, "; the next promotion clears this alert")

@@ -18,7 +18,7 @@ def alarms(state: State) -> Iterator[Alarm]:
     if names := unknown(state.rentals, machines):
         subject = "machine is" if len(names) == 1 else "machines are"
         text = f"{len(names)} rented {subject} billed but not in the inventory; {names[0]} will not be terminated"
-        advice = f"; if no other cluster uses it, terminate it with `ringrift-node fleet give-back {names[0]}`"
+        advice = f"; if no other cluster uses it, terminate it with `ringrift-node fleet terminate {names[0]}`"
         yield Alarm.of("unknown_machines", len(names), text, advice)
     overdue = [
         (state.now_ms - rental.ending_ms, name)

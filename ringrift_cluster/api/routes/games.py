@@ -121,7 +121,7 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
         return await _play_locally(call, model, body)
     request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
-    problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node peers` to see why")
+    problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node nodes` to see why")
     for node in nodes:
         try:
             return (

@@ -156,7 +156,7 @@ async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
         message = (
             f"cannot remove {name!r}: only controller/NAME settings can be removed; change it or set enabled=false"
         )
-        raise Problem(Code.INVALID, f"{message}; to remove a machine, use `ringrift-node fleet forget`")
+        raise Problem(Code.INVALID, f"{message}; to remove a machine, use `ringrift-node fleet remove`")
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
     if not settings_codec.is_removable(name, level):
         required_level = settings_codec.REMOVAL_LEVELS["controller"]

@@ -189,7 +189,7 @@ def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
         until = f"until each run has used {hours:g} GPU hours" if hours else "until it is stopped"
         return f"The experiment continues {until}."
     if comparison.verdict == "better" and all(run.taken_over is None for run in group.runs):
-        command = f"ringrift-node branch take-over {group.parent} {group.name} --reason TEXT"
+        command = f"ringrift-node branch promote {group.parent} {group.name} --reason TEXT"
         return f"Run `{command}` to apply this experiment to {group.parent}."
     if found[0].players and comparison.settles:
         # The number of additional games between the two champions that reduces the variance to a quarter.

@@ -55,5 +55,5 @@ def what_next(population: Population, *, running: bool, taken_over: bool) -> str
     if taken_over:
         return ""
     member = strongest.removeprefix(f"{population.spec.parent}.")
-    command = f"ringrift-node branch take-over {population.spec.parent} {member} --reason TEXT"
+    command = f"ringrift-node branch promote {population.spec.parent} {member} --reason TEXT"
     return f"Run `{command}` to continue {population.spec.parent} from the strongest member."

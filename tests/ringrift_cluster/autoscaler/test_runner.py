@@ -316,7 +316,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     state = site.replica.machine.state
     assert inventory.fleet(state).unknown_machines == [name]
     assert "unknown_machines" in {alarm.kind for alarm in alarms(state)}
-    assert f"ringrift-node fleet give-back {name}" in site.report.does
+    assert f"ringrift-node fleet terminate {name}" in site.report.does
     site.replica.run(setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back"))))
     await site.poll()
     assert site.replica.machine.state.rentals.machines[name].cents == 9, "as much as the dearest type"

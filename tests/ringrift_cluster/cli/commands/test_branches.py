@@ -165,7 +165,7 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
     shown = cli("show", GAME, "population")
     assert f"{RATE}=1e-4..1e-2,log" in shown
     assert re.search(r"population-\d .*population-\d .*learning_rate=", shown)
-    strongest = re.search(rf"take-over {GAME} (population-\d) --reason", shown)
+    strongest = re.search(rf"promote {GAME} (population-\d) --reason", shown)
     assert strongest
     assert f"{GAME}.{strongest[1]}" in cli("take-over", GAME, "population", "--reason", "it won")
     assert f"{GAME}.{strongest[1]}" in cli("take-back", GAME, "population", "--reason", "it was chance")

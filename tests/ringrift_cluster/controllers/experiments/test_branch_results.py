@@ -95,7 +95,7 @@ def test_champions_are_compared_at_equal_machine_time() -> None:
     assert reading.players == (digest_of("ours"), digest_of("theirs"))
     assert (reading.comparison.about, reading.comparison.verdict) == ("champions", "better")
     assert all(name in reading.comparison.sentence for name in ("g1", "slow", "g2", GAME))
-    assert "ringrift-node branch take-over hex8_2p slow --reason" in after
+    assert "ringrift-node branch promote hex8_2p slow --reason" in after
 
 
 def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:

@@ -128,7 +128,7 @@ def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: C
     assert "rented-0badcafe" in fleet("give-back", "rented-0badcafe")
     (row,) = json.loads(fleet("list", "--json"))["machines"]
     assert (row["name"], bool(row["machine"]["rented"]["ending"])) == ("rented-0badcafe", True)
-    assert not re.search("fleet (give-back|install)", fleet("list"))
+    assert not re.search("fleet (terminate|install)", fleet("list"))
 
 
 def test_operator_can_retry_a_suspended_machine_type(fleet: Callable[..., str]) -> None:
