@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import parameters, seed_for_work
 from executors.text.suggestions import known_names
 from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.reads import unknown_config
@@ -128,6 +128,8 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
     changes = {}
     for path, requested_value in body.changes.items():
+        if path not in value and (full_paths := _parameter_paths(state, value, path)):
+            raise Problem(Code.INVALID, f"{path!r} is a stage parameter; did you mean {' or '.join(full_paths)}?")
         template = (
             state.template(template_name)
             if (template_name := setting_fields.template_for_new_parameter(path, value))
@@ -160,6 +162,19 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     if error_message := work_defaults.stage_problem(state, changed):
         raise Problem(Code.INVALID, error_message)
     return changes
+
+
+def _parameter_paths(state: State, config: dict[str, Any], parameter: str) -> list[str]:
+    """Return the full path of a parameter in each stage that sets it or whose template uses it, training first."""
+    prefixes = ["training.stage", "selfplay.stage", "gate.stage", "initial"]
+    prefixes += [f"steps.{step['name']}.stage" for step in config.get("steps", ())]
+    paths = []
+    for prefix in prefixes:
+        stage = setting_fields.find_object(config, f"{prefix}.template") or {}
+        template = state.template(stage.get("template", ""))
+        if parameter in stage.get("params", ()) or (template is not None and parameter in parameters(template)):
+            paths.append(f"{prefix}.params.{parameter}")
+    return paths
 
 
 def _resolve_version(state: State, config: GameConfig, word: str) -> str:
