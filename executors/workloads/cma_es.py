@@ -197,7 +197,7 @@ def _unpack(value: Any) -> Any:
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Compute the next candidates for the work item, or write the best heuristic weights to a file."""
-    args = Arguments("ask", "Choose the next candidates of a parameter search.").parse_args(arguments)
+    args = Arguments("cma_es", "Choose the next candidates of a parameter search.").parse_args(arguments)
     job = Job.open(args.job_dir)
     try:
         params = msgspec.json.decode(read_bounded(job.folder / "spec.json", MAX_SPEC_BYTES, "item"))["params"]

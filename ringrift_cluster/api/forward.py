@@ -144,8 +144,10 @@ def check_allowed(call: Call, request: ForwardedRequest) -> AllowedRequest:
         )
     if rule.scope not in GRANTS[call.caller.scope]:
         raise Problem("forbidden", f"token {call.caller.name!r} lacks the required scope {rule.scope}")
-    if len(request.body) > MAX_BODY_BYTES or len(request.query) > MAX_QUERY_CHARS:
+    if len(request.body) > MAX_BODY_BYTES:
         raise Problem("too_large", f"the request is too large to forward; the body limit is {MAX_BODY_BYTES} bytes")
+    if len(request.query) > MAX_QUERY_CHARS:
+        raise Problem("too_large", f"the query is too long to forward; the limit is {MAX_QUERY_CHARS} characters")
     if _wait_exceeds_limit(request.query):
         raise Problem(Code.INVALID, f"invalid query: `wait` must be at most {MAX_WAIT_S:g} s in a forwarded request")
     return rule

@@ -29,11 +29,13 @@ def state_metrics(state: State) -> dict[str, float]:
     }
     metrics |= {f"jobs/{kind}": count for kind, count in overview.live_jobs_by_type.items()}
     metrics |= {f"pending/{kind}": counts.get(WorkStatus.PENDING, 0) for kind, counts in overview.work_by_type.items()}
-    for position, (name, peer) in enumerate(sorted(state.peers.items())):
+    recorded_nodes = 0
+    for name, peer in sorted(state.peers.items()):
         job_ids = state.index.live_jobs_of(name)
         metrics["gpus"] += len(peer.facts.gpus)
         metrics["gpus_busy"] += len({gpu for job in job_ids for gpu in state.jobs[job].gpus})
-        if position < MAX_NODES and peer.status is not PeerStatus.DEAD:
+        if recorded_nodes < MAX_NODES and peer.status is not PeerStatus.DEAD:
+            recorded_nodes += 1
             metrics |= {f"node/{name}/{key}": value for key, value in _node_metrics(peer, len(job_ids)).items()}
     return metrics
 

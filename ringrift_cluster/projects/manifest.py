@@ -323,7 +323,7 @@ def _table(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(text_files.read(file))
     except (OSError, text_files.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
-        hint = "; put all fields of a table under a single header" if "twice" in str(error) else ""
+        hint = "; put all fields of a table under a single header" if str(error).startswith("Cannot declare") else ""
         raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
 

@@ -6,6 +6,7 @@ derived from the run ID, so a repeated request adds nothing. An item that fails 
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable
 from itertools import combinations
@@ -250,10 +251,8 @@ def parse_participants(body: SshTournamentRun) -> list[str]:
     requested = body.tiers or body.participants
     names: list[str] = []
     for name in requested.split(",", MAX_PARTICIPANTS) if isinstance(requested, str) else requested:
-        first, dash, last = name.strip().partition("-")
-        number, end = first[1:], last[1:]
-        if dash and first[:1] == last[:1] == "D" and number.isdecimal() and end.isdecimal() and len(end) < 4:
-            names += [f"D{tier}" for tier in range(int(number), int(end) + 1)]
+        if bounds := re.fullmatch(r"D(\d{1,3})-D(\d{1,3})", name.strip()):
+            names += [f"D{tier}" for tier in range(int(bounds[1]), int(bounds[2]) + 1)]
         else:
             names.append(name.strip())
         if len(names) > MAX_PARTICIPANTS:

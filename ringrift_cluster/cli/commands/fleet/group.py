@@ -338,9 +338,18 @@ def terminate(call: CliCall, machine: Annotated[str, Argument(help="The machine 
     if refused := change(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
-    is_active = policy.enabled and policy.provider and not policy.dry_run
-    when = "once it is drained" if is_active else "once autoscaling is enabled"
-    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {when}"])
+    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {termination_condition(policy)}"])
+
+
+def termination_condition(policy: Autoscaling) -> str:
+    """Describe what must happen before the autoscaler terminates a machine."""
+    requirements = {
+        "enabled=true": policy.enabled,
+        "a provider": bool(policy.provider),
+        "dry_run=false": not policy.dry_run,
+    }
+    missing = [requirement for requirement, is_met in requirements.items() if not is_met]
+    return f"once the autoscaling setting has {' and '.join(missing)}" if missing else "once it is drained"
 
 
 def _known(client: Client, machine: str, *, unless_rented: bool = False) -> MachineView:

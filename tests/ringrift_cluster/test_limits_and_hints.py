@@ -1,0 +1,68 @@
+"""Limits apply to the right values, and hints refer to the actual problem."""
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from executors.workloads import cma_es
+from ringrift_cluster.api import forward
+from ringrift_cluster.api.routes.ssh_tournaments import parse_participants
+from ringrift_cluster.cli.commands.fleet.group import Autoscaling, termination_condition
+from ringrift_cluster.monitoring import figures
+from ringrift_cluster.projects import manifest
+from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
+from statemachine.commands.peers import JoinPeer
+from statemachine.schema.peers import PeerStatus
+from statemachine.types import PeerFacts
+from tests.support.state_machine import Cluster
+
+
+@pytest.mark.parametrize(
+    ("text", "has_hint"), [("[a]\n[a]\n", True), ("[twice]\n[twice.x\n", False), ('a = "\\q"', False)]
+)
+def test_only_a_repeated_table_gets_the_hint_about_headers(tmp_path: Path, text: str, has_hint: bool):
+    file = tmp_path / manifest.FILE
+    file.write_text(text)
+    with pytest.raises(manifest.BadProject) as caught:
+        manifest.read(file, tmp_path, "python", gpus=False)
+    assert ("single header" in str(caught.value)) == has_hint
+
+
+def test_the_optimizer_usage_names_its_own_module(capsys: pytest.CaptureFixture[str]):
+    with pytest.raises(SystemExit):
+        cma_es.main(["--help"], Mock())
+    assert cma_es.__name__ in capsys.readouterr().out
+
+
+def test_a_long_query_is_refused_with_the_query_limit():
+    call = Mock(caller=Mock(scope=forward.Scope.ADMIN))
+    with pytest.raises(Problem, match=rf"query.* {forward.MAX_QUERY_CHARS} "):
+        forward.check_allowed(call, forward.ForwardedRequest("GET", "/status", "x" * (forward.MAX_QUERY_CHARS + 1)))
+
+
+@pytest.mark.parametrize("tiers", [f"D{'1' * 5000}-D3", f"D1-D{'1' * 5000}"], ids=["lower", "upper"])
+def test_a_huge_tier_bound_is_refused(tiers: str):
+    with pytest.raises(Problem):
+        parse_participants(SshTournamentRun(run_id="run", tiers=tiers))
+    assert parse_participants(SshTournamentRun(run_id="run", tiers="D9-D11")) == ["D9", "D10", "D11"]
+
+
+def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(figures, "MAX_NODES", 1)
+    cluster = Cluster()
+    cluster.apply(*(JoinPeer(name, 1, "boot", "follower", "", PeerFacts()) for name in "abc"))
+    peers = dict(cluster.state.peers.items())
+    peers["a"] = replace(peers["a"], status=PeerStatus.DEAD)
+    monkeypatch.setattr(cluster.state, "peers", peers)
+    assert [name for name in figures.state_metrics(cluster.state) if name.startswith("node/")] == ["node/b/jobs"]
+
+
+def test_terminate_names_only_the_settings_that_block_it():
+    active = Autoscaling(enabled=True, provider=("provider",))
+    assert "autoscaling" not in termination_condition(active)
+    dry_run = termination_condition(replace(active, dry_run=True))
+    assert "dry_run" in dry_run
+    assert "enabled" not in dry_run
