@@ -10,15 +10,15 @@ import { post, read } from "./api.js";
  */
 const ACTIONS = {
   "take-over": {
-    label: "Take over", danger: false, isAllowed: (statuses) => !statuses.includes("taken over"),
-    describe: (name, parent) => `${parent} continues training with the settings, champion and games of branch ${name}. You can undo the takeover.`,
+    label: "Promote branch", danger: false, isAllowed: (statuses) => !statuses.includes("taken over"),
+    describe: (name, parent) => `${parent} continues training with the settings, champion and games of branch ${name}. You can roll this back.`,
   },
   "take-back": {
-    label: "Undo takeover", danger: false, isAllowed: (statuses) => statuses.includes("taken over"),
+    label: "Roll back branch", danger: false, isAllowed: (statuses) => statuses.includes("taken over"),
     describe: (name, parent) => `${parent} returns to the settings and champion that it had before it took over branch ${name}.`,
   },
   end: {
-    label: "End", danger: true, isAllowed: (statuses) => statuses.includes("running"),
+    label: "Cancel branch", danger: true, isAllowed: (statuses) => statuses.includes("running"),
     describe: (name) => `All unfinished work of ${name} is cancelled. If ${name} has several runs, all of them are stopped. No models or games are deleted.`,
   },
 };

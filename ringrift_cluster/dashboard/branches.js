@@ -57,8 +57,8 @@ function actionButtons(branch, run = null) {
   const button = (title, action) => h("a", { class: "button", href: `#branch/${action}/${[branch.parent, run ? runName(branch, run) : branch.name].map(encodeURIComponent).join("/")}` }, title);
   const isTakenOver = runs.some((candidate) => candidate.status === "taken over");
   return h("div", { class: "actions" },
-    isTakenOver ? button("Undo takeover …", "take-back") : !run?.control && button("Take over …", "take-over"),
-    (run ? run.status === "running" : branch.running) && button("End …", "end"));
+    isTakenOver ? button("Roll back …", "take-back") : !run?.control && button("Promote …", "take-over"),
+    (run ? run.status === "running" : branch.running) && button("Cancel …", "end"));
 }
 
 const modelLink = (run) => (run.champion ? h("a", { href: `#model/${run.champion}` }, `g${run.generation}`) : "none yet");

@@ -98,8 +98,8 @@ def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.dat
     """
     issuer, signer = load_authority(authority)
     days = (issuer.not_valid_after_utc - now).days
-    # A name type without constraints is unrestricted, so `LOOPBACK_HOSTS` ensures that both DNS names and IPs are
-    # listed.
+    # X.509 does not restrict a name type that has no constraint, so `LOOPBACK_HOSTS` ensures that both DNS names and
+    # IPs are listed.
     allowed = [_subtree(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
     cert = (
         _authority_builder(issuer.subject, signer, now, days)

@@ -137,7 +137,7 @@ async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     if own_cluster_id != body.cluster_id:
         raise Problem(Code.CONFLICT, f"this node belongs to cluster {own_cluster_id or '?'}, not {body.cluster_id}")
     if services.learn is None:
-        raise Problem("change_refused", "this node cannot create a Raft log")
+        raise Problem("change_refused", "this node cannot become a voter; add a running follower instead")
     return await services.learn()
 
 

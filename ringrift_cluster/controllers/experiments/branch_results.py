@@ -321,7 +321,7 @@ def _display_name(family: Family, digest: str) -> str:
 
 
 def _original_model(family: Family, digest: str) -> Model:
-    """Return a champion's model record as the branch that trained it stored it, even after a takeover by the parent."""
+    """Return a champion's record from the branch that trained it, even if the parent has since adopted the model."""
     adopted_models = [branch.taken_over.model for branch in family.branches if branch.taken_over is not None]
     return next(
         (model for model in adopted_models if model is not None and model.digest == digest), family.table.models[digest]
