@@ -139,7 +139,8 @@ def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_pa
             for n in range(120):
                 url = f"{second.url}/settings/template/{n}"
                 eventually(lambda url=url: httpx.put(url, json=long).is_success, "a write")
-                if trouble(errno.ENOSPC) in first.log:
+                # The history recorder can log the same error before the journal fails.
+                if any(trouble(errno.ENOSPC) in line and "journal.db" in line for line in first.log.splitlines()):
                     break
             assert "journal.db" in why_not(first, trouble(errno.ENOSPC))
             (disk / "filler").unlink()
