@@ -46,8 +46,8 @@ def test_a_long_query_is_refused_with_the_query_limit():
 @pytest.mark.parametrize("tiers", [f"D{'1' * 5000}-D3", f"D1-D{'1' * 5000}"], ids=["lower", "upper"])
 def test_a_huge_tier_bound_is_refused(tiers: str):
     with pytest.raises(Problem):
-        parse_participants(SshTournamentRun(run_id="run", tiers=tiers))
-    assert parse_participants(SshTournamentRun(run_id="run", tiers="D9-D11")) == ["D9", "D10", "D11"]
+        parse_participants(SshTournamentRun(run_id="run", board="square8", tiers=tiers))
+    assert parse_participants(SshTournamentRun(run_id="run", board="square8", tiers="D9-D11")) == ["D9", "D10", "D11"]
 
 
 def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.MonkeyPatch):
