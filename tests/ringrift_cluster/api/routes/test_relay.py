@@ -122,7 +122,7 @@ class Pair:
 async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
     # Each side detects a disconnection when it sends a keepalive.
     for module in ("asgi_request", "client", "server"):
-        monkeypatch.setattr(f"ringrift_cluster.relay.{module}.BEAT_S", 0.1)
+        monkeypatch.setattr(f"ringrift_cluster.relay.{module}.KEEPALIVE_INTERVAL_S", 0.1)
     orders: list[ShutdownRequest] = []
     voter = face(peopled(MemoryReplica()), tmp_path / "a", [])
     voter.links.tunnel_server = TunnelServer(voter.new_id)
