@@ -395,14 +395,16 @@ def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
     run(tmp_path, go)
 
 
-def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(tmp_path: Path) -> None:
+def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def go(made: Site) -> None:
         liar, honest, reader = made.node("liar"), made.node("honest"), made.node("reader")
         data = os.urandom(50_000)
         digest = liar.make(data)
         honest.make(data)
         spoil(liar.blobs.location(digest))
-        reader.transfers._order = lambda digest, holders: sorted(holders, reverse=True)  # type: ignore[method-assign]
+        monkeypatch.setattr(reader.transfers, "_order_holders", lambda digest, holders: sorted(holders, reverse=True))
         async with looked_after(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
             await eventually(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)
