@@ -25,6 +25,6 @@ class Backoff(NamedTuple):
         doubled = self.first_s * 2.0 ** min(failures - 1, 32)  # Cap the exponent to avoid overflow.
         return min(self.most_s, doubled) * (0.5 + 0.5 * chance)
 
-    def pauses(self, rng: random.Random | None = None) -> Iterator[float]:
+    def retry_delays(self, rng: random.Random | None = None) -> Iterator[float]:
         """Return an infinite iterator of delays, one per consecutive failure. Pass `rng` to add jitter."""
         return (self.pause_s(failures, rng.random() if rng else 1.0) for failures in count(1))

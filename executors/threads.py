@@ -12,6 +12,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def on_thread(threads: Executor | None, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def run_in_thread_pool(threads: Executor | None, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a call in the given thread pool and await its result. If `threads` is None, use the default pool."""
     return await asyncio.get_running_loop().run_in_executor(threads, partial(call, *args, **kwargs))

@@ -72,7 +72,7 @@ async def supervise(
 ) -> None:
     """Run a task and restart it whenever it exits or fails, until cancelled."""
     rng = random.Random()
-    pauses = BACKOFF.pauses(rng)
+    pauses = BACKOFF.retry_delays(rng)
     while True:
         started_at = clock()
         report.running = True
@@ -88,5 +88,5 @@ async def supervise(
             healthy_timer.cancel()
             report.running = False
         if clock() - started_at > HEALTHY_RUN_S:
-            pauses = BACKOFF.pauses(rng)
+            pauses = BACKOFF.retry_delays(rng)
         await asyncio.sleep(next(pauses))

@@ -15,20 +15,22 @@ from msgspec.structs import fields
 NEWEST = 1_000
 
 
-class Since(NamedTuple):
+class SinceLevel(NamedTuple):
     """Annotates a field with the feature level at which it was added. Fields without it belong to level 1."""
 
     level: int
 
 
 @cache
-def type_at(kind: type[Struct], level: int) -> type[Struct]:
+def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
     """Return a Struct type as it was at a feature level, with later fields removed recursively.
 
     Return the type itself if no fields were added later.
     """
     current_hints = get_type_hints(kind, include_extras=True)
-    hints_at_level = {name: _as_of(hint, level) for name, hint in current_hints.items() if _since(hint) <= level}
+    hints_at_level = {
+        name: _hint_at_level(hint, level) for name, hint in current_hints.items() if _annotated_level(hint) <= level
+    }
     if hints_at_level == current_hints:
         return kind
     field_specs = [
@@ -51,44 +53,44 @@ def type_at(kind: type[Struct], level: int) -> type[Struct]:
 
 def as_known_at(value: Struct, level: int) -> Struct:
     """Convert a value to its type at a feature level, dropping the fields that were added later."""
-    return msgspec.convert(value, type_at(type(value), level), from_attributes=True)
+    return msgspec.convert(value, struct_type_at_level(type(value), level), from_attributes=True)
 
 
-def level_of(value: Struct) -> int:
+def minimum_feature_level(value: Struct) -> int:
     """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
     kind = type(value)
     levels = count(1)
     return next(n for n in levels if msgspec.convert(as_known_at(value, n), kind, from_attributes=True) == value)
 
 
-def later_field(value: Struct, level: int) -> str:
+def first_unsupported_field(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
     round_tripped = msgspec.convert(as_known_at(value, level), type(value), from_attributes=True)
     for name in value.__struct_fields__:
         if (field_value := getattr(value, name)) != getattr(round_tripped, name):
-            inner = later_field(field_value, level) if isinstance(field_value, Struct) else ""
+            inner = first_unsupported_field(field_value, level) if isinstance(field_value, Struct) else ""
             return f"{name}.{inner}" if inner else name
     return ""
 
 
 def without_later_defaults(value: Struct) -> Struct:
     """Drop the later fields that have their default values, so that older releases can decode the value."""
-    return as_known_at(value, level_of(value))
+    return as_known_at(value, minimum_feature_level(value))
 
 
-def _since(hint: Any) -> int:
+def _annotated_level(hint: Any) -> int:
     return max(
-        (annotation.level for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, Since)),
+        (annotation.level for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, SinceLevel)),
         default=1,
     )
 
 
-def _as_of(hint: Any, level: int) -> Any:
+def _hint_at_level(hint: Any, level: int) -> Any:
     """Return a type hint with every Struct type in it replaced by that type at a feature level."""
     if isinstance(hint, type) and issubclass(hint, Struct):
-        return type_at(hint, level)
+        return struct_type_at_level(hint, level)
     current_args = get_args(hint)
-    args_at_level = tuple(_as_of(part, level) for part in current_args)
+    args_at_level = tuple(_hint_at_level(part, level) for part in current_args)
     if args_at_level == current_args:
         return hint
     origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)

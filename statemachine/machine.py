@@ -85,109 +85,109 @@ from statemachine.work import queue as work_queue
 Handler = Callable[[Txn, Any], Any]
 
 HANDLERS: dict[type[Struct], Handler] = {
-    JoinPeer: peers.join,
-    RecordHeartbeats: peers.heartbeats,
-    VouchForPeer: peers.vouch,
-    LeavePeer: peers.leave,
-    DrainPeer: peers.drain,
+    JoinPeer: peers.register_node,
+    RecordHeartbeats: peers.record_heartbeats,
+    VouchForPeer: peers.record_indirect_contact,
+    LeavePeer: peers.record_node_departure,
+    DrainPeer: peers.set_node_draining,
     DrainGpu: peers.drain_gpu,
-    RemovePeer: peers.remove,
+    RemovePeer: peers.remove_node,
     AddWork: work_queue.add,
-    AddWork2: work_queue.add_chained,
+    AddWork2: work_queue.add_chained_item,
     AddWork3: work_queue.add_with_window,
-    ClaimWork: work_queue.claim,
-    PlaceWork: work_queue.place,
-    CancelWork: work_queue.cancel,
-    RetryWork: work_queue.retry,
-    ReportJob: job_lifecycle.report,
-    SaveCheckpoint: job_lifecycle.save,
+    ClaimWork: work_queue.claim_work_items,
+    PlaceWork: work_queue.assign_item_to_node,
+    CancelWork: work_queue.cancel_work_item,
+    RetryWork: work_queue.retry_work_item,
+    ReportJob: job_lifecycle.record_job_status,
+    SaveCheckpoint: job_lifecycle.register_checkpoint,
     ReportCheckpointProblem: job_lifecycle.report_checkpoint_problem,
-    RestartJob: job_lifecycle.restart,
-    RenewJobs: job_lifecycle.renew,
-    CompleteJob: job_lifecycle.complete,
-    FailJob: job_lifecycle.fail,
-    ReleaseJob: job_lifecycle.release,
-    StopJob: job_lifecycle.stop,
+    RestartJob: job_lifecycle.record_program_restart,
+    RenewJobs: job_lifecycle.renew_leases,
+    CompleteJob: job_lifecycle.complete_job,
+    FailJob: job_lifecycle.fail_job,
+    ReleaseJob: job_lifecycle.release_unstarted_job,
+    StopJob: job_lifecycle.stop_job,
     AddHolder: artifact_registry.add_holder,
     DropHolder: artifact_registry.drop_holder,
     ReleaseHolder: artifact_registry.release_holder,
-    DoubtHolder: artifact_registry.doubt_holder,
+    DoubtHolder: artifact_registry.mark_copy_suspect,
     RequestSync: artifact_registry.request_sync,
-    RegisterArtifact: artifact_registry.register,
-    AddGames: artifact_registry.add_games,
-    ReportOrphans: orphans.report,
-    RegisterOrphan: orphans.register,
-    ForgetArtifact: artifact_registry.forget,
-    RemoveArtifacts: removals.remove,
+    RegisterArtifact: artifact_registry.register_external_file,
+    AddGames: artifact_registry.add_to_game_total,
+    ReportOrphans: orphans.record_orphan_counts,
+    RegisterOrphan: orphans.register_orphaned_file,
+    ForgetArtifact: artifact_registry.delete_artifact_record,
+    RemoveArtifacts: removals.remove_artifacts,
     RecordMatch: matches.record_match,
     VoidMatch: job_lifecycle.void_match,
     StartGauntlet: gauntlets.start,
-    ConcludeGauntlet: gauntlets.conclude,
-    ResumeGauntlet: gauntlets.resume,
-    RefuseModel: model_registry.refuse,
+    ConcludeGauntlet: gauntlets.conclude_gauntlet,
+    ResumeGauntlet: gauntlets.resume_gauntlet,
+    RefuseModel: model_registry.reject_after_baseline_check,
     PromoteModel: model_registry.promote,
     RollbackModel: model_registry.rollback,
     RecordRating: model_registry.record_rating,
-    KeepModel: reproductions.keep,
-    ReproduceModel: reproductions.reproduce,
+    KeepModel: reproductions.set_deletion_protection,
+    ReproduceModel: reproductions.queue_reproduction,
     ChangeSetting: cluster_control.change_setting,
     PauseCluster: cluster_control.pause,
     ConfigureVoters: cluster_control.configure_voters,
     RaiseFeatureLevel: cluster_control.raise_feature_level,
-    CreateToken: tokens.create,
-    RevokeToken: tokens.revoke,
-    RedeemToken: tokens.redeem,
-    RecordAct: cluster_control.record_act,
+    CreateToken: tokens.create_token,
+    RevokeToken: tokens.revoke_token,
+    RedeemToken: tokens.redeem_join_token,
+    RecordAct: cluster_control.record_audit_event,
     StartPlan: plans.start,
-    RecordMeeting: plans.record,
-    ForfeitMatch: plans.forfeit,
-    EndPlan: plans.end,
+    RecordMeeting: plans.record_external_result,
+    ForfeitMatch: plans.record_forfeit,
+    EndPlan: plans.end_plan,
     VoidNodeMatches: job_lifecycle.void_node_matches,
     StartSearch: searches.start,
     BeginGeneration: searches.begin_generation,
-    TellCandidate: searches.tell,
-    EndSearch: searches.end,
+    TellCandidate: searches.record_candidate_result,
+    EndSearch: searches.end_search,
     StartBranches: branches.start,
-    EndBranch: branches.end,
-    TakeOverBranch: branches.take_over,
-    TakeBackBranch: branches.take_back,
+    EndBranch: branches.end_branch,
+    TakeOverBranch: branches.apply_branch_to_parent,
+    TakeBackBranch: branches.undo_takeover,
     StartPopulation: populations.start,
     EndRound: populations.end_round,
 }
 
 
-def once(txn: Txn, cmd: Once, by: str = "") -> Any:
+def run_idempotently(txn: Txn, cmd: Once, by: str = "") -> Any:
     """Run a command at most once per request ID. Its writes and its stored result are committed atomically."""
-    stored_result = cluster_control.remembered_result(txn, cmd)
+    stored_result = cluster_control.stored_request_result(txn, cmd)
     if stored_result is not None:
         return stored_result.value
-    cluster_control.refuse_expired(txn, cmd)
+    cluster_control.refuse_expired_request(txn, cmd)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if by:
         cluster_control.emit_operator_act(txn, by, cmd.command)
-    cluster_control.remember_result(txn, cmd, Done(value))
+    cluster_control.store_request_result(txn, cmd, Done(value))
     return value
 
 
-def signed(txn: Txn, cmd: Signed) -> Any:
+def run_with_audit_event(txn: Txn, cmd: Signed) -> Any:
     """Run a command and emit an audit event that identifies its token, unless the command is refused or a duplicate."""
     if isinstance(cmd.command, Once):
-        return once(txn, cmd.command, cmd.by)
+        return run_idempotently(txn, cmd.command, cmd.by)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if cmd.by:
         cluster_control.emit_operator_act(txn, cmd.by, cmd.command)
     return value
 
 
-HANDLERS[Signed] = signed
-HANDLERS[Once] = once
+HANDLERS[Signed] = run_with_audit_event
+HANDLERS[Once] = run_idempotently
 
 ON_DUE: dict[str, Handler] = {
-    "peers": peers.on_due,
-    "work": work_queue.on_due,
-    "jobs": job_lifecycle.on_due,
+    "peers": peers.handle_node_deadline,
+    "work": work_queue.handle_item_deadline,
+    "jobs": job_lifecycle.handle_job_deadline,
     "requests": cluster_control.forget_request,
-    "tokens": tokens.on_due,
+    "tokens": tokens.handle_token_deadline,
 }
 
 #: Maximum number of expired deadlines handled per entry. The rest are handled by the next entry.
@@ -234,11 +234,11 @@ class StateMachine:
             raise Halt(f"entry {index} has format {decoded.format}, but {ENTRY_FORMAT} is required; upgrade this node")
         if self.state.cluster.feature_level > cluster_control.SUPPORTED_FEATURE_LEVEL:
             # A newer release may have accepted a setting that this release would refuse, so continuing would diverge.
-            setting_error = cluster_control.unknown_setting(decoded.commands)
+            setting_error = cluster_control.undecodable_setting_error(decoded.commands)
             if setting_error:
                 raise Halt(f"this release cannot read entry {index} of term {term}: {setting_error}; upgrade this node")
-        self._advance(index, decoded.clock_term, decoded.elapsed_ms)
-        run = self._run
+        self._advance_clock(index, decoded.clock_term, decoded.elapsed_ms)
+        run = self._run_transaction
         self._refusals = 0
         results = [run(HANDLERS[type(command)], command) for command in decoded.commands]
         digested_results = [r.code if type(r) is Rejected else r for r in results] if self._refusals else results
@@ -262,7 +262,7 @@ class StateMachine:
         txn.commit()
         self.chain = hashlib.sha256(self.chain + _encode((cluster_id, txn.finish()))).digest()
 
-    def _advance(self, index: int, term: int, elapsed_ms: int) -> None:
+    def _advance_clock(self, index: int, term: int, elapsed_ms: int) -> None:
         """Advance the cluster clock, then handle the rows whose deadlines have passed."""
         state = self.state
         before = state.cluster
@@ -273,12 +273,12 @@ class StateMachine:
         queue = state.index
         handled = 0
         stuck: list[tuple[int, str, str]] = []
-        while handled < MAX_DUE and (head := queue.take_due(after.clock_ms)) is not None:
+        while handled < MAX_DUE and (head := queue.pop_due_entry(after.clock_ms)) is not None:
             due, table, key = head
-            if self.state.due_ms(table, key) == due:
+            if self.state.row_deadline_ms(table, key) == due:
                 handled += 1
-                self._run(ON_DUE[table], state.tables[table][key])
-            actual_due = self.state.due_ms(table, key)
+                self._run_transaction(ON_DUE[table], state.tables[table][key])
+            actual_due = self.state.row_deadline_ms(table, key)
             if actual_due == due:
                 # The deadline did not change. Retry the row with the next entry, so that it does not block other rows.
                 stuck.append(head)
@@ -288,7 +288,7 @@ class StateMachine:
         for due, table, key in stuck:
             queue.schedule(table, key, due)
 
-    def _run(self, handler: Handler, argument: object) -> Result:
+    def _run_transaction(self, handler: Handler, argument: object) -> Result:
         txn = self._txn
         try:
             value = handler(txn, argument)

@@ -70,7 +70,7 @@ CURRENT_MODULES: dict[str, tuple[str, ...]] = {
 }
 
 
-def places(module: str) -> tuple[str, ...] | None:
+def current_module_names(module: str) -> tuple[str, ...] | None:
     """Return the modules that now define a released module's names, or None if no such module was released."""
     package, _, name = module.rpartition(".")
     if module in CURRENT_MODULES or package not in ("ringrift_cluster.api", _BODIES):
@@ -80,24 +80,24 @@ def places(module: str) -> tuple[str, ...] | None:
 
 def module_getattr(module: str) -> Callable[[str], Any]:
     """Return the module-level `__getattr__` function for a released module."""
-    return partial(_find, module)
+    return partial(_find_moved_name, module)
 
 
-def _find(module: str, name: str) -> Any:
+def _find_moved_name(module: str, name: str) -> Any:
     if not name.startswith("__"):
-        for current_module in map(import_module, places(module) or ()):
+        for current_module in map(import_module, current_module_names(module) or ()):
             if hasattr(current_module, name):
                 return getattr(current_module, name)
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 
-class OldModules:
+class LegacyModuleFinder:
     """An import finder and loader for released modules that no longer exist."""
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        is_released = name in MOVED or places(name) is not None
-        return ModuleSpec(name, OldModules, is_package=name == _BODIES) if is_released else None  # type: ignore[arg-type]
+        is_released = name in MOVED or current_module_names(name) is not None
+        return ModuleSpec(name, LegacyModuleFinder, is_package=name == _BODIES) if is_released else None  # type: ignore[arg-type]
 
     @staticmethod
     def create_module(spec: ModuleSpec) -> None:
@@ -113,4 +113,4 @@ class OldModules:
 
 
 # Register this finder last, so that it handles only modules that no other finder can locate.
-sys.meta_path.append(OldModules)
+sys.meta_path.append(LegacyModuleFinder)

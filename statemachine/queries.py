@@ -30,8 +30,8 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import checkpoints, project_versions
-from statemachine.work.availability import is_unavailable, object_store_proxies, reachable_holders
-from statemachine.work.window import inputs_of
+from statemachine.work.availability import is_artifact_unavailable, object_store_proxies, reachable_holders
+from statemachine.work.window import all_item_inputs
 
 if not TYPE_CHECKING:  # pragma: no branch
     __getattr__ = old_names.module_getattr(__name__)
@@ -66,7 +66,7 @@ class Assignment(Struct, frozen=True):
     packed: ResolvedInput | None = None
 
 
-def assignments(state: State, peer: str) -> list[Assignment]:
+def node_job_assignments(state: State, peer: str) -> list[Assignment]:
     """Return the active jobs of a node's agent, oldest assignment first, including jobs that should be stopped."""
     result = []
     for name in state.index.live_jobs_of(peer):
@@ -75,31 +75,33 @@ def assignments(state: State, peer: str) -> list[Assignment]:
             continue
         work = speeds.with_job_params(state.work[job.work], job)
         template = state.template(work.spec.template)
-        inputs = tuple(_resolve_all(state, inputs_of(state.artifacts, work)))
-        latest_checkpoint = checkpoints.latest(state, work)
+        inputs = tuple(_resolve_inputs(state, all_item_inputs(state.artifacts, work)))
+        latest_checkpoint = checkpoints.latest_checkpoint(state, work)
         checkpoint = (
-            resolve(state, latest_checkpoint.path, latest_checkpoint.digest) if latest_checkpoint is not None else None
+            resolve_input(state, latest_checkpoint.path, latest_checkpoint.digest)
+            if latest_checkpoint is not None
+            else None
         )
         lease_end_ms = deadlines.lease_end_ms(job, state.peers)
-        version = project_versions.of_job(state, template, job.version)
-        archive = resolve(state, "project", version.digest) if version is not None else None
+        version = project_versions.job_version_record(state, template, job.version)
+        archive = resolve_input(state, "project", version.digest) if version is not None else None
         result.append(Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive))
     return result
 
 
-def resolve(state: State, name: str, digest: str) -> ResolvedInput:
+def resolve_input(state: State, name: str, digest: str) -> ResolvedInput:
     artifact = state.artifacts.get(digest)
     size = artifact.size_bytes if artifact else 0
     return ResolvedInput(name, digest, size, reachable_holders(state, artifact), object_store_proxies(state, artifact))
 
 
-def _resolve_all(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInput]:
+def _resolve_inputs(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInput]:
     """Resolve inputs, looking up each set of holders once, because a training window has thousands of files."""
     by_holders: dict[object, ResolvedInput] = {}
     for file in inputs:
         row = state.artifacts.get(file.digest)
         key = row and (row.holders, row.doubted)
-        resolved = by_holders.get(key) or by_holders.setdefault(key, resolve(state, file.name, file.digest))
+        resolved = by_holders.get(key) or by_holders.setdefault(key, resolve_input(state, file.name, file.digest))
         yield ResolvedInput(
             file.name, file.digest, row.size_bytes if row else 0, resolved.holders, resolved.store_nodes
         )
@@ -122,7 +124,7 @@ class Overview(Struct, frozen=True):
     branches: tuple[Branch, ...]
 
 
-def overview(state: State) -> Overview:
+def cluster_overview(state: State) -> Overview:
     """Return the status counters. Runs in O(work types + configs)."""
     by_type: dict[str, dict[str, int]] = {}
     for work_type, _, group in state.index.groups():
@@ -146,7 +148,7 @@ def overview(state: State) -> Overview:
     )
 
 
-def pending(state: State, work_type: str = "", limit: int = 100) -> list[Work]:
+def pending_work_items(state: State, work_type: str = "", limit: int = 100) -> list[Work]:
     """Return the pending items, highest priority first."""
     queues = [group.queue for kind, _, group in state.index.groups() if work_type in ("", kind)]
     return [state.work[name] for _, _, name in islice(merge(*queues), limit)]
@@ -173,12 +175,12 @@ def _rename_election_event(event: Event) -> Event:
     return replace(event, kind="LeaderElected", detail={"term": event.detail["target"]})
 
 
-def champion(state: State, config: str) -> str:
+def champion_digest(state: State, config: str) -> str:
     """Return the digest of the config's champion, or an empty string."""
     return state.index.champions.get(config, "")
 
 
-def champions(state: State, *configs: str) -> list[str]:
+def champion_history(state: State, *configs: str) -> list[str]:
     """Return the digests of the current and former champions of these configs, newest first."""
     models = [state.models[digest] for config in configs for _, digest in state.index.models.get(config, ())]
     promoted = [model for model in models if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER)]
@@ -187,7 +189,7 @@ def champions(state: State, *configs: str) -> list[str]:
     ]
 
 
-def candidates(state: State, config: str) -> list[str]:
+def candidate_digests(state: State, config: str) -> list[str]:
     """Return the digests of the models that await a gating decision, oldest first."""
     return [digest for _, digest in state.index.candidates.get(config, ())]
 
@@ -195,10 +197,10 @@ def candidates(state: State, config: str) -> list[str]:
 def available_models(state: State, config: str) -> Iterator[str]:
     """Yield the digests of a config's models whose files are available, regardless of status, newest first."""
     registered = (digest for _, digest in reversed(state.index.models.get(config, ())) if digest in state.artifacts)
-    return (digest for digest in registered if not is_unavailable(state, digest))
+    return (digest for digest in registered if not is_artifact_unavailable(state, digest))
 
 
-def dump(state: State, table: str = "") -> dict[str, Any]:
+def dump_tables(state: State, table: str = "") -> dict[str, Any]:
     """Return the rows as plain data, by table and key. Raises KeyError for an unknown table."""
     names = [table] if table else list(state.tables)
     return {name: {key: msgspec.to_builtins(row) for key, row in state.tables[name].items()} for name in names}

@@ -26,7 +26,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLES, Row
 from statemachine.schema.work import Work
-from statemachine.state import TableCopies
+from statemachine.state import SnapshotTableCopies
 
 #: For each table, the fields whose values are interned because many rows share them. Empty dicts are also shared.
 _INTERNED_FIELDS = {
@@ -38,7 +38,7 @@ _DICTS = {"work": ("counts", "metrics"), "jobs": ("total", "metrics")}
 _EMPTY_DICT: dict[str, Any] = {}
 
 
-class Interner:
+class StringInterner:
     """Interns strings that many rows share while a snapshot is loaded.
 
     Each decoded row has its own copy of every string, which accounts for a third of the memory at a million work items.
@@ -120,7 +120,7 @@ class FrozenState(Struct, frozen=True):
     feature_level: int
     tables: dict[str, Collection[Row]]
     #: The table copies that stay frozen until `release`, or None if this view has its own lists of rows.
-    copies: TableCopies | None
+    copies: SnapshotTableCopies | None
 
     def release(self) -> None:
         """Release the view after it has been written. Call this on the thread that applies entries."""
@@ -128,7 +128,7 @@ class FrozenState(Struct, frozen=True):
             self.copies.release()
 
 
-def freeze(machine: StateMachine) -> FrozenState:
+def freeze_state(machine: StateMachine) -> FrozenState:
     """Return a view of the current state. Call this on the thread that applies entries, and `release` it after writing.
 
     The first view is cheap because it uses the standing copies of large tables. A second concurrent view must list all
@@ -145,7 +145,7 @@ def freeze(machine: StateMachine) -> FrozenState:
     return FrozenState(machine.index, machine.term, machine.chain, state.cluster.feature_level, tables, copies)
 
 
-def header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> Header:
+def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> Header:
     """Return the header for a frozen view."""
     return Header(
         format=FORMAT,
@@ -192,7 +192,7 @@ def read_header(src: BinaryIO) -> Header:
     size = int.from_bytes(src.read(4), "big")
     if size > MAX_FRAME_BYTES:
         raise SnapshotDamaged("the header frame exceeds the maximum frame size")
-    return _header(src.read(size))
+    return _decode_header(src.read(size))
 
 
 def read(src: BinaryIO) -> tuple[Header, StateMachine]:
@@ -202,13 +202,13 @@ def read(src: BinaryIO) -> tuple[Header, StateMachine]:
     """
     end = _verify_checksum(src)
     src.seek(len(MAGIC))
-    frames = _frames(src, end)
-    head = _header(next(frames, b""))
+    frames = _read_frames(src, end)
+    head = _decode_header(next(frames, b""))
     gc_was_enabled = gc.isenabled()
     # Loading creates no garbage, and repeated garbage collections would take longer than the loading itself.
     gc.disable()
     try:
-        return head, _load(head, frames)
+        return head, _load_state_machine(head, frames)
     finally:
         if gc_was_enabled:
             gc.enable()
@@ -230,7 +230,7 @@ def _verify_checksum(src: BinaryIO) -> int:
     return end
 
 
-def _frames(src: BinaryIO, end: int) -> Iterator[bytes]:
+def _read_frames(src: BinaryIO, end: int) -> Iterator[bytes]:
     offset = len(MAGIC)
     while offset < end:
         size = int.from_bytes(src.read(4), "big")
@@ -240,13 +240,13 @@ def _frames(src: BinaryIO, end: int) -> Iterator[bytes]:
         yield src.read(size)
 
 
-def _load(head: Header, frames: Iterator[bytes]) -> StateMachine:
+def _load_state_machine(head: Header, frames: Iterator[bytes]) -> StateMachine:
     tables: dict[str, list[Row]] = {name: [] for name in TABLES}
     decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
         name: msgspec.msgpack.Decoder(list[kind])  # type: ignore[valid-type]
         for name, kind in TABLES.items()
     }
-    pool = Interner()
+    pool = StringInterner()
     count = 0
     for frame in frames:
         name, raw = _decode(_section, frame, "a section")
@@ -273,7 +273,7 @@ def _load(head: Header, frames: Iterator[bytes]) -> StateMachine:
     return machine
 
 
-def _header(body: bytes) -> Header:
+def _decode_header(body: bytes) -> Header:
     head = _decode(_head, body, "the header")
     if head.format != FORMAT:
         raise SnapshotDamaged(

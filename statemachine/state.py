@@ -52,7 +52,7 @@ LARGE_TABLE_ROWS = 40_000
 MAX_WRITES = 10_000
 
 
-class TableCopies:
+class SnapshotTableCopies:
     """A second copy of each large table, which is frozen while a snapshot is written and updated afterwards.
 
     Without the copies, listing a table's rows would block all commands for 30 ms per million rows. Use this class on
@@ -75,7 +75,7 @@ class TableCopies:
         """Queue a write to a copied table. `row` is None for a deletion."""
         self._delayed.append((table, key, row))
 
-    def catch_up(self) -> None:
+    def apply_delayed_writes(self) -> None:
         """Apply delayed writes, unless the copies are being read."""
         if self._read:
             return
@@ -91,7 +91,7 @@ class TableCopies:
         if self._read:
             return None
         while self._delayed:
-            self.catch_up()
+            self.apply_delayed_writes()
         self.copy_large_tables(tables)
         self._read = True
         return self.tables
@@ -141,7 +141,7 @@ class State:
         self.populations = cast(dict[str, Population], self.tables["populations"])
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
-        self.copies = TableCopies()
+        self.copies = SnapshotTableCopies()
         self.timing = st.Timing()
         self.limits = st.Limits()
         self.retention = st.Retention()
@@ -153,7 +153,7 @@ class State:
         #: may depend on it.
         self.latest_claims: dict[str, tuple[int, ClaimWork]] = {}
         self._keyed: dict[str, Struct] = {}
-        #: The cached results of `_named`, by name prefix.
+        #: The cached results of `_settings_in_group`, by name prefix.
         self._group_cache: dict[str, Mapping[str, Struct]] = {}
 
     @property
@@ -171,9 +171,9 @@ class State:
 
     def configs(self) -> Mapping[str, GameConfig]:
         """Return the game configs by key, sorted by key."""
-        return self._named("config/", GameConfig)
+        return self._settings_in_group("config/", GameConfig)
 
-    def _named(self, prefix: str, kind: type[S]) -> Mapping[str, S]:
+    def _settings_in_group(self, prefix: str, kind: type[S]) -> Mapping[str, S]:
         """Return the settings of one group by key, sorted by key. The result is cached until a setting is written."""
         # Read the cache reference first, so that a result that another thread computes from old settings is discarded.
         cache = self._group_cache
@@ -191,31 +191,31 @@ class State:
 
     def templates(self) -> Mapping[str, Template]:
         """Return all job templates by name."""
-        return self._named("template/", Template)
+        return self._settings_in_group("template/", Template)
 
     def project(self, name: str) -> ProjectVersions | None:
         return cast("ProjectVersions | None", self._keyed.get(f"project/{name}"))
 
     def projects(self) -> Mapping[str, ProjectVersions]:
         """Return the code versions of every project, by project name."""
-        return self._named("project/", ProjectVersions)
+        return self._settings_in_group("project/", ProjectVersions)
 
     def host(self, name: str) -> st.Host | None:
         return cast("st.Host | None", self._keyed.get(f"host/{name}"))
 
     def hosts(self) -> Mapping[str, st.Host]:
         """Return the SSH hosts by name."""
-        return self._named("host/", st.Host)
+        return self._settings_in_group("host/", st.Host)
 
-    def hosts_of(self, gateway: str) -> dict[str, st.Host]:
+    def hosts_of_gateway(self, gateway: str) -> dict[str, st.Host]:
         """Return the SSH hosts that a gateway manages."""
         return {name: host for name, host in self.hosts().items() if host.gateway == gateway}
 
     def machines(self) -> Mapping[str, st.Machine]:
         """Return the machine inventory by name."""
-        return self._named("machine/", st.Machine)
+        return self._settings_in_group("machine/", st.Machine)
 
-    def needs_of(self, spec: AddWork | Stage) -> Needs:
+    def resource_needs(self, spec: AddWork | Stage) -> Needs:
         """Return the resource requirements of an item or stage, falling back to those of its template."""
         return spec.needs or self.needs_of_template(spec.template)
 
@@ -244,16 +244,18 @@ class State:
                     self.refresh_branch_settings(branch)
         self.cluster = cast(Cluster, self.tables["cluster"][CLUSTER_KEY])
         self.copies.copy_large_tables(self.tables)
-        self._queue_all()
+        self._rebuild_deadline_queue()
 
-    def due_ms(self, table: str, key: str) -> int:
+    def row_deadline_ms(self, table: str, key: str) -> int:
         """Return a row's actual deadline, or 0 if the row has no deadline or has been deleted."""
         row = self.tables[table].get(key)
-        if row is None or (isinstance(row, Work) and self._is_awaited(row)):
+        if row is None or (isinstance(row, Work) and self._has_waiting_dependents(row)):
             return 0
-        return deadlines.effective_due(table, row, self.peers, self.timing, self.retention, self.cluster.feature_level)
+        return deadlines.effective_deadline_ms(
+            table, row, self.peers, self.timing, self.retention, self.cluster.feature_level
+        )
 
-    def _is_awaited(self, row: Work) -> bool:
+    def _has_waiting_dependents(self, row: Work) -> bool:
         """Return whether a completed item must be retained because items that depend on it may still run."""
         return (
             row.status is WorkStatus.COMPLETED
@@ -261,14 +263,14 @@ class State:
             and self.cluster.feature_level >= DEPENDENTS_LEVEL
         )
 
-    def _queue_all(self) -> None:
+    def _rebuild_deadline_queue(self) -> None:
         """Rebuild the deadline queue from all rows."""
         for name, due in deadlines.DUE_TIMES.items():
             dues = ((key, due(row, self.timing, self.retention)) for key, row in self.tables[name].items())
             self.index.queued[name] = {key: at for key, at in dues if at}
-        self.index.requeue()
+        self.index.rebuild_heap()
 
-    def _reschedule(self, tables: Iterable[str]) -> None:
+    def _reschedule_deadlines(self, tables: Iterable[str]) -> None:
         """Reschedule the rows of these tables, because their deadlines may have moved earlier."""
         for name in tables:
             due = deadlines.DUE_TIMES[name]
@@ -280,12 +282,12 @@ class State:
         value = settings_codec.decode(name, text)
         if isinstance(value, st.Timing):
             old_timing, self.timing = self.timing, value
-            self._reschedule(deadlines.tables_due_earlier(old_timing, value))
+            self._reschedule_deadlines(deadlines.tables_due_earlier(old_timing, value))
         elif isinstance(value, st.Limits):
             self.limits = value
         elif isinstance(value, st.Retention):
             old_retention, self.retention = self.retention, value
-            self._reschedule(deadlines.tables_due_earlier(old_retention, value))
+            self._reschedule_deadlines(deadlines.tables_due_earlier(old_retention, value))
         elif isinstance(value, st.Artifacts):
             self.artifact_rules = value
         elif isinstance(value, st.Autoscaling):
@@ -309,7 +311,7 @@ class State:
             return
         text = self.settings[f"config/{parent}"].value
         try:
-            self._keyed[name] = branch_settings.settings_of(parent, text, branch.spec.changes)
+            self._keyed[name] = branch_settings.branch_settings(parent, text, branch.spec.changes)
         except ValueError:
             self._keyed[name] = branch_settings.disabled_settings(parent, text)
 
@@ -318,7 +320,7 @@ class State:
         self._group_cache = {}
 
 
-class TableWrites(Generic[R]):
+class TransactionTable(Generic[R]):
     """A table within a transaction. It records every write, for rollback and for the digest."""
 
     __slots__ = ("_noun", "_undoes", "_writes", "due", "get", "keep", "name", "rows")
@@ -388,32 +390,32 @@ class Txn:
         #: The current entry's writes so far, in order: (table, key, row | changed fields | None) and events.
         self.written: list[tuple[str, str, Any]] = []
         #: The current command's writes, in order: (table, key, old row, new row).
-        self.undo: list[tuple[TableWrites[Any], str, Any, Any]] = []
+        self.undo: list[tuple[TransactionTable[Any], str, Any, Any]] = []
         self._mark = (self.cluster, 0, 0, 0, 0)
         self._events = state.events
-        self.peers: TableWrites[Peer] = TableWrites(self, "peers", "peer")
-        self.work: TableWrites[Work] = TableWrites(self, "work", "work item")
-        self.jobs: TableWrites[Job] = TableWrites(self, "jobs", "job")
-        self.artifacts: TableWrites[Artifact] = TableWrites(self, "artifacts", "artifact")
-        self.models: TableWrites[Model] = TableWrites(self, "models", "model")
-        self.matches: TableWrites[Match] = TableWrites(self, "matches", "match")
-        self.standings: TableWrites[PairStanding] = TableWrites(self, "standings", "standing")
-        self.gauntlets: TableWrites[Gauntlet] = TableWrites(self, "gauntlets", "gauntlet")
-        self.totals: TableWrites[Totals] = TableWrites(self, "totals", "totals")
-        self.paces: TableWrites[Pace] = TableWrites(self, "paces", "pace")
-        self.plans: TableWrites[Plan] = TableWrites(self, "plans", "plan")
-        self.speeds: TableWrites[Speed] = TableWrites(self, "speeds", "speed")
-        self.usage: TableWrites[Usage] = TableWrites(self, "usage", "usage")
-        self.derivations: TableWrites[Derivation] = TableWrites(self, "derivations", "derivation")
-        self.branches: TableWrites[Branch] = TableWrites(self, "branches", "branch")
+        self.peers: TransactionTable[Peer] = TransactionTable(self, "peers", "peer")
+        self.work: TransactionTable[Work] = TransactionTable(self, "work", "work item")
+        self.jobs: TransactionTable[Job] = TransactionTable(self, "jobs", "job")
+        self.artifacts: TransactionTable[Artifact] = TransactionTable(self, "artifacts", "artifact")
+        self.models: TransactionTable[Model] = TransactionTable(self, "models", "model")
+        self.matches: TransactionTable[Match] = TransactionTable(self, "matches", "match")
+        self.standings: TransactionTable[PairStanding] = TransactionTable(self, "standings", "standing")
+        self.gauntlets: TransactionTable[Gauntlet] = TransactionTable(self, "gauntlets", "gauntlet")
+        self.totals: TransactionTable[Totals] = TransactionTable(self, "totals", "totals")
+        self.paces: TransactionTable[Pace] = TransactionTable(self, "paces", "pace")
+        self.plans: TransactionTable[Plan] = TransactionTable(self, "plans", "plan")
+        self.speeds: TransactionTable[Speed] = TransactionTable(self, "speeds", "speed")
+        self.usage: TransactionTable[Usage] = TransactionTable(self, "usage", "usage")
+        self.derivations: TransactionTable[Derivation] = TransactionTable(self, "derivations", "derivation")
+        self.branches: TransactionTable[Branch] = TransactionTable(self, "branches", "branch")
         self.branches.keep = self._refresh_branch_settings
-        self.populations: TableWrites[Population] = TableWrites(self, "populations", "population")
-        self.settings: TableWrites[Setting] = TableWrites(self, "settings", "setting")
+        self.populations: TransactionTable[Population] = TransactionTable(self, "populations", "population")
+        self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.keep = self._apply_setting
-        self.requests: TableWrites[Request] = TableWrites(self, "requests", "request")
-        self.tokens: TableWrites[Token] = TableWrites(self, "tokens", "token")
-        self.searches: TableWrites[Search] = TableWrites(self, "searches", "search")
-        self.voters: TableWrites[Voters] = TableWrites(self, "voters", "list of voters")
+        self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")
+        self.tokens: TransactionTable[Token] = TransactionTable(self, "tokens", "token")
+        self.searches: TransactionTable[Search] = TransactionTable(self, "searches", "search")
+        self.voters: TransactionTable[Voters] = TransactionTable(self, "voters", "list of voters")
 
     def begin(self, index: int, cluster: Cluster) -> None:
         """Start the entry at `index`. `cluster` is the cluster row after the entry's timestamp was applied."""
@@ -510,5 +512,5 @@ class Txn:
         # Event numbers are consecutive, so the events to delete can be computed without a scan.
         for seq in range(self.event_seq - len(state.events) + 1, self.event_seq - state.limits.events + 1):
             del state.events[str(seq)]
-        state.copies.catch_up()
+        state.copies.apply_delayed_writes()
         return self.written

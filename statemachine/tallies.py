@@ -39,18 +39,18 @@ def wins_draws_losses(tally: Iterable[Tally]) -> tuple[int, int, int]:
 
 def score_of_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
     """Return the wins, draws and losses from a job's counts. Without a `losses` count, all other games are losses."""
-    if "wins" not in counts or lacks_losses(counts):
+    if "wins" not in counts or is_missing_loss_count(counts):
         return 0, 0, 0
     won, drawn = counts["wins"], counts.get("draws", 0)
     return won, drawn, counts.get("losses", max(counts.get("games", 0) - won - drawn, 0))
 
 
-def lacks_losses(counts: Mapping[str, int]) -> bool:
+def is_missing_loss_count(counts: Mapping[str, int]) -> bool:
     """Return whether the counts include wins but neither losses nor the total number of games."""
     return "wins" in counts and "losses" not in counts and "games" not in counts
 
 
-def flipped(result: MatchResult) -> MatchResult:
+def swap_player_sides(result: MatchResult) -> MatchResult:
     """Return the same result from the other player's point of view."""
     tally = tuple(
         Tally(seats_a=t.seats_b, seats_b=t.seats_a, wins_a=t.wins_b, wins_b=t.wins_a, draws=t.draws)
@@ -88,9 +88,9 @@ def score_histogram(row: MatchResult | PairStanding) -> tuple[int, ...]:
     return wins_draws_losses(row.tally)[::-1]
 
 
-def added(row: PairStanding, result: MatchResult, sign: int) -> PairStanding:
+def add_match_to_standing(row: PairStanding, result: MatchResult, sign: int) -> PairStanding:
     """Return a pair's standing with a match added, or subtracted if `sign` is -1."""
-    side = result if result.a == row.a else flipped(result)
+    side = result if result.a == row.a else swap_player_sides(result)
     return replace(
         row,
         tally=sum_tallies(row.tally, side.tally, sign),

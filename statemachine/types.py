@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 
 #: The lookahead is needed because `$` also matches before a trailing newline.
 NAME = r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]*$(?!\n)"
@@ -51,7 +51,7 @@ _FIRST = frozenset(ascii_letters + digits)
 _REST = ascii_letters + digits + "._:@/+-"
 
 
-def is_name(text: str) -> bool:
+def is_valid_id(text: str) -> bool:
     """Return whether a non-empty string has the format of an Id. This is four times faster than the regex."""
     return text[0] in _FIRST and not text.strip(_REST)
 
@@ -264,11 +264,11 @@ class Beat(Value, frozen=True):
     facts: PeerFacts | None = None
     progress: Annotated[tuple[JobProgress, ...], Meta(max_length=256)] = ()
     #: The machine's load, sent only when it has changed.
-    load: Annotated[MachineLoad | None, Since(2)] = None
+    load: Annotated[MachineLoad | None, SinceLevel(2)] = None
     #: The status of the node's programs, sent only when it has changed.
-    programs: Annotated[Programs | None, Since(3)] = None
+    programs: Annotated[Programs | None, SinceLevel(3)] = None
     #: The GPUs that running jobs leave idle, sent only when the list has changed.
-    idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, Since(4)] = None
+    idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, SinceLevel(4)] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

@@ -55,7 +55,7 @@ def test_no_leader_alert_fires_when_no_voter_is_reachable() -> None:
 
 
 def test_cluster_alerts_use_only_nodes_that_have_caught_up(replica: MemoryReplica) -> None:  # noqa: F811
-    told = {family.name for family in cluster_metrics(queries.overview(replica.machine.state), ())}
+    told = {family.name for family in cluster_metrics(queries.cluster_overview(replica.machine.state), ())}
     named = re.compile(r"(ringrift_\w+)(?:\{[^}]*\})?( and on \(job, instance\) ringrift:current)?")
     found = [(name, guard) for expr in re.findall(r"expr: (.*)", RULES) for name, guard in named.findall(expr)]
     assert len([name for name, _ in found if name in told]) >= 7

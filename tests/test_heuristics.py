@@ -17,7 +17,7 @@ KEY = "square8_2p"
 
 def with_heuristic_selfplay() -> list[Any]:
     """Return the demo settings with one config whose selfplay uses the heuristic."""
-    found = settings_profiles.demo()
+    found = settings_profiles.demo_profile()
     config = found[f"config/{KEY}"]
     stage = replace(config.selfplay.stage, params={"engine": "heuristic"})
     selfplay = replace(config.selfplay, stage=stage, games_per_job=20, ahead_games=0, stock=1)

@@ -39,9 +39,14 @@ def nested(depth: int) -> str:
         (positions.read, positions.NoPositions),
         (engine_protocol.read, engine_protocol.NoTurn),
         (outcome.decode_result, UNDECODABLE),
-        (lambda text: search_messages.join({"part-0": text.decode()}, search_messages.Candidates), msgspec.DecodeError),
-        (lambda text: text_files.parse_json(text.decode()), text_files.BadText),
-        (lambda _: text_files.parse_toml(f"a = {nested(DEPTHS[1])}"), text_files.BadText),
+        (
+            lambda text: search_messages.decode_message_chunks(
+                {"part-0": text.decode()}, search_messages.CandidatesResponse
+            ),
+            msgspec.DecodeError,
+        ),
+        (lambda text: text_files.parse_json(text.decode()), text_files.InvalidTextError),
+        (lambda _: text_files.parse_toml(f"a = {nested(DEPTHS[1])}"), text_files.InvalidTextError),
     ],
 )
 def test_nested_text_is_refused(parse: Callable[[bytes], object], error: type[Exception]) -> None:
@@ -52,13 +57,13 @@ def test_nested_text_is_refused(parse: Callable[[bytes], object], error: type[Ex
 def test_nested_output_files_cannot_be_counted(tmp_path: Path) -> None:
     file = tmp_path / "output"
     file.write_text(TOO_DEEP)
-    with pytest.raises(counting.Uncountable):
-        counting.count(file, "json:games")
+    with pytest.raises(counting.RecordCountError):
+        counting.count_records(file, "json:games")
     for header in (b"-" * 20_000 + b"1", b"1+" * 20_000 + b"1", b"[1]", b"{[]: 1}"):
         with zipfile.ZipFile(file, "w") as archive:
             archive.writestr("x.npy", b"\x93NUMPY\x01\x00" + len(header).to_bytes(2, "little") + header)
-        with pytest.raises(counting.Uncountable):
-            counting.count(file, "npz:x")
+        with pytest.raises(counting.RecordCountError):
+            counting.count_records(file, "npz:x")
 
 
 @pytest.mark.parametrize("depth", DEPTHS)
@@ -77,7 +82,7 @@ def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tm
 def test_a_nested_project_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / manifest.FILE).write_text(f"configs = {nested(DEPTHS[1])}")
     with pytest.raises(manifest.BadProject):
-        manifest.find(tmp_path, "")
+        manifest.load_project(tmp_path, "")
 
 
 async def test_a_nested_response_of_a_provider_is_a_failure_of_that_provider() -> None:
@@ -93,5 +98,5 @@ def test_a_show_program_whose_log_was_truncated_is_reported_as_printing_too_much
         "while os.fstat(1).st_size: time.sleep(0.01)"  # until the shim has truncated the log
     )
     (games := tmp_path / "games").touch()
-    with pytest.raises(show.NotShown, match=f"{positions.MAX_BYTES >> 20} MiB"):
+    with pytest.raises(show.GameDisplayError, match=f"{positions.MAX_BYTES >> 20} MiB"):
         show.run(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)

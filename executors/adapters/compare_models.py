@@ -42,7 +42,7 @@ def load_heuristic_weights(player: str) -> dict[str, float] | None:
     return weights
 
 
-def play_heuristics(a: dict[str, float], b: dict[str, float], board: str, options: list[str]) -> None:
+def play_heuristic_match(a: dict[str, float], b: dict[str, float], board: str, options: list[str]) -> None:
     """Play all games in one batch, rotating player A through the seats, and write the result in the script's format."""
     from scripts import run_gpu_selfplay
 
@@ -83,7 +83,7 @@ def main() -> None:
     if weights_a or weights_b:
         if weights_a is None or weights_b is None:
             sys.exit("heuristic weights can only play against other weights or the default heuristic, not a model")
-        return play_heuristics(weights_a, weights_b, args.board, script_args)
+        return play_heuristic_match(weights_a, weights_b, args.board, script_args)
     play = script.play_single_game
 
     def play_to_the_end(*players: Any, **settings: Any) -> Any:

@@ -55,7 +55,7 @@ class CellLayout:
         self.size = size
         self.middle = size // 2 if self.hexagons else 0
 
-    def cell(self, x: int, y: int) -> list[int]:
+    def display_cell(self, x: int, y: int) -> list[int]:
         return [y + self.middle, x + self.middle]
 
     def lines(self, board: Any) -> list[str]:
@@ -70,7 +70,7 @@ class CellLayout:
             **{key: str(stack.controlling_player) for key, stack in board.stacks.items()},
         }
         for key, symbol in owners.items():
-            row, column = self.cell(*self.place(key))
+            row, column = self.display_cell(*self.place(key))
             symbols[row][column] = symbol
         return ["".join(line) for line in symbols]
 
@@ -79,18 +79,20 @@ class CellLayout:
         return x, y
 
 
-def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -> Iterator[dict[str, Any]]:
+def replay_positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -> Iterator[dict[str, Any]]:
     """Yield the positions of a game. `replay` applies a move to a state and returns the next state."""
     state, board = initial, CellLayout(initial.board_type.value, initial.board.size)
 
     def shown() -> dict[str, Any]:
-        heights = [[*board.cell(*board.place(key)), str(s.stack_height)] for key, s in state.board.stacks.items()]
+        heights = [
+            [*board.display_cell(*board.place(key)), str(s.stack_height)] for key, s in state.board.stacks.items()
+        ]
         grid = {"grid": "hex"} if board.hexagons else {}
         return {"board": board.lines(state.board), **grid, "labels": heights}
 
     for move in moves:
         if not move.type.value.startswith(PASS_MOVE_PREFIXES):
-            cells = [board.cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
+            cells = [board.display_cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
             yield {**shown(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
         state = replay(state, move)
     # Use the recorded winner, because the rules cannot determine the winner of a truncated game.
@@ -109,7 +111,7 @@ def positions_from_record(record: dict[str, Any]) -> list[dict[str, Any]]:
         board, players = BoardType(str(record["board_type"]).lower()), int(record["num_players"])
         initial = GameState.model_validate(initial_state) if initial_state else create_initial_state(board, players)
         moves = [Move.model_validate({"id": str(number), **move}) for number, move in enumerate(record["moves"])]
-        return list(positions(initial, moves, record.get("winner"), GameEngine.apply_move))
+        return list(replay_positions(initial, moves, record.get("winner"), GameEngine.apply_move))
     except (KeyError, ValueError, RuntimeError):
         return []
 
@@ -130,7 +132,7 @@ def positions_from_database(path: Path, line: bytes, board: str, players: int, n
     def replay(state: Any, move: Any) -> Any:
         return GameEngine.apply_move(games._auto_inject_before_move(state, move), move, trace_mode=True)
 
-    game_positions = list(positions(games.get_initial_state(game_id), games.get_moves(game_id), winner, replay))
+    game_positions = list(replay_positions(games.get_initial_state(game_id), games.get_moves(game_id), winner, replay))
     games.close()
     return game_positions
 

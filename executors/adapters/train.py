@@ -21,7 +21,7 @@ KEPT_EPOCHS = 2
 PRUNE_EVERY_S = 2.0
 
 
-def resume_point(directory: Path, arguments: list[str]) -> Path | None:
+def find_resume_checkpoint(directory: Path, arguments: list[str]) -> Path | None:
     """Return the newest checkpoint that leaves at least one epoch to train.
 
     The trainer writes its model only during an epoch, so resuming after the last epoch would produce no model.
@@ -41,7 +41,7 @@ def completed_epochs(checkpoint: Path) -> int:
     return int(match[1]) + ("emergency" in checkpoint.stem) if match else 0
 
 
-def prune(directory: Path) -> None:
+def prune_old_checkpoints(directory: Path) -> None:
     """Delete all but the newest periodic checkpoints. Files get a matching name only after they are fully written."""
     matches = [match for path in directory.glob("*.pth") if (match := PERIODIC.fullmatch(path.name))]
     outdated = sorted({int(match[1]) for match in matches if not match[2]})[:-KEPT_EPOCHS]
@@ -59,7 +59,7 @@ def delete_averaging_files(directory: Path) -> None:
 def prune_periodically(directory: Path) -> None:
     while True:
         time.sleep(PRUNE_EVERY_S)
-        prune(directory)
+        prune_old_checkpoints(directory)
 
 
 def main() -> None:
@@ -70,7 +70,7 @@ def main() -> None:
     if "--help" in trainer_args:
         parser.print_help()
     arguments = [*trainer_args, *args.options.split()]
-    checkpoint = resume_point(args.checkpoint_dir, arguments)
+    checkpoint = find_resume_checkpoint(args.checkpoint_dir, arguments)
     resume = ["--resume", str(checkpoint)] if checkpoint else []
     sys.argv[1:] = ["--checkpoint-dir", str(args.checkpoint_dir), *arguments, *resume]
     delete_averaging_files(args.checkpoint_dir)

@@ -31,29 +31,36 @@ from typing import Any
 import httpx
 from msgspec.structs import replace
 
-from executors.agent.artifacts.replication import GatewayStorage
+from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
 from executors.agent.clones import check_data_directory
 from executors.agent.context import AgentContext, AgentOptions
-from executors.agent.heartbeat_sender import AgentRefused, Heartbeat, SendHeartbeat
-from executors.agent.node_facts import NodeFacts
-from executors.agent.node_programs import PROGRAM_STATUS_LEVEL, NodePrograms
-from executors.agent.project_builds import ProjectBuilds
-from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, plan, read_agent_view
-from executors.agent.runner.job_runners import JobRunners
+from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
+from executors.agent.node_facts import NodeFactsCollector
+from executors.agent.node_programs import PROGRAM_STATUS_LEVEL, ProgramFailureTracker
+from executors.agent.project_builds import ProjectBuildCache
+from executors.agent.reconcile import (
+    ActionKind,
+    JobAction,
+    JobStartLimiter,
+    LocalJobPhase,
+    plan_job_actions,
+    read_agent_view,
+)
+from executors.agent.runner.job_runners import JobRunnerRegistry
 from executors.agent.runner.steps.losses import record_losses
 from executors.agent.self_check import SelfCheck
 from executors.agent.state_db import StateDb, StateDbError
 from executors.drivers.base import Driver
 from executors.drivers.local import LocalDriver
 from executors.jobs import secrets_file
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.machine import host
-from executors.machine.gpu.grant import GrantedGpus
-from executors.machine.gpu.idle import IdleGpus
+from executors.machine.gpu.grant import AllowedGpuScanner
+from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import NvmlScanner, Scanner, TimeLimitedScanner
 from executors.machine.host import Clock
-from executors.storage.fetch import ObjectStore, Transfers
+from executors.storage.fetch import ArtifactDownloader, ObjectStore
 from executors.storage.limits import RateLimiter
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
@@ -134,9 +141,9 @@ class Agent:
         `store_peer` is the name of that node. `object_store` is an object store that this node can access.
         """
         self.options = options or AgentOptions()
-        self.gpus: Scanner = TimeLimitedScanner(gpus or GrantedGpus(NvmlScanner(), self.options.gpu_grant))
-        self._idle_gpus = IdleGpus()
-        self.logs = Logs(data_dir)
+        self.gpus: Scanner = TimeLimitedScanner(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
+        self._idle_gpus = GpuIdleTracker()
+        self.logs = JobLogReader(data_dir)
         self._replica = replica
         self._clock = clock or host.HostClock()
         self._owns_http_client = http is None
@@ -147,7 +154,7 @@ class Agent:
         if cluster_id:
             if not store_peer:
                 # `belong_to` overwrites the only record of which cluster an earlier release stored its files for.
-                StoreOwnership(blobs).inherit(state_db.cluster_id, cluster_id)
+                StoreOwnership(blobs).record_owner_before_join(state_db.cluster_id, cluster_id)
             state_db.set_cluster(cluster_id)
         (data_dir / "jobs").mkdir(parents=True, exist_ok=True)
         self.context = AgentContext(
@@ -162,7 +169,7 @@ class Agent:
             data_dir=data_dir,
             driver=driver or LocalDriver(data_dir, disk, starts, boot_id),
             wake=lambda: self._wake.set(),
-            transfers=Transfers(
+            transfers=ArtifactDownloader(
                 blobs,
                 self._http,
                 peer,
@@ -172,11 +179,11 @@ class Agent:
             ),
             saved=lambda: self._on_checkpoint_saved(),
             freed=lambda gpus: self.runners.freed(gpus),
-            programs=NodePrograms(lambda: self.heartbeat.tell(self.heartbeat.facts, self._programs())),
+            programs=ProgramFailureTracker(lambda: self.heartbeat.tell(self.heartbeat.facts, self._program_status())),
             cpus=host.cores_for_jobs(self.options.reserve_cpus),
         )
         if driver is None:
-            self.context.projects = ProjectBuilds(
+            self.context.projects = ProjectBuildCache(
                 data_dir / "projects",
                 lambda: self.runners.versions(),
                 disk=self.context.disk,
@@ -195,14 +202,16 @@ class Agent:
         self._saved_while_leaving = False
         self._index = state_db.index
         self._last_pass_at_ms = 0
-        self._start_limits = StartLimits(self.context)
-        self.node = NodeFacts(self.context, self.gpus, lambda: self.runners.held_gpus())
+        self._start_limits = JobStartLimiter(self.context)
+        self.node = NodeFactsCollector(self.context, self.gpus, lambda: self.runners.job_ids_by_gpu())
         self.self_check = SelfCheck(self.context)
-        self.runners = JobRunners(self.context, self.node, self._start_limits, self._halt)
-        self.heartbeat = Heartbeat(self.context, address, role, self.runners.renewable, send_heartbeat)
-        self.storage: StorageService | GatewayStorage = StorageService(self.context, cluster_id=cluster_id)
+        self.runners = JobRunnerRegistry(self.context, self.node, self._start_limits, self._halt)
+        self.heartbeat = HeartbeatSender(
+            self.context, address, role, self.runners.runners_with_renewable_leases, send_heartbeat
+        )
+        self.storage: StorageService | SshHostStorage = StorageService(self.context, cluster_id=cluster_id)
         if store_peer:
-            self.storage = GatewayStorage(self.context, store_peer)
+            self.storage = SshHostStorage(self.context, store_peer)
             self.context.made = self.storage.made
 
     # --- Lifecycle ---
@@ -214,9 +223,9 @@ class Agent:
         """
         self._started = True
         try:
-            facts = await self.context.on_disk(self.node.first_facts)
+            facts = await self.context.run_in_disk_pool(self.node.measure_initial_facts)
             if self.context.projects is not None:
-                await self.context.on_disk(self.context.projects.find)
+                await self.context.run_in_disk_pool(self.context.projects.find)
             self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.options.notice.refusal())
             self.heartbeat.incarnation = self.context.state_db.next_incarnation(self._clock.wall_ms())
             await _run_until_first_done(check_data_directory(self.context), self._halt.wait())
@@ -291,11 +300,11 @@ class Agent:
             incarnation=self.heartbeat.incarnation,
             joined=self.heartbeat.joined,
             index=self._index,
-            preparing=phases.count(Phase.PREPARING),
-            running=phases.count(Phase.RUNNING),
-            stopping=phases.count(Phase.STOPPING),
-            waiting=phases.count(Phase.WAITING),
-            reporting=phases.count(Phase.ENDED),
+            preparing=phases.count(LocalJobPhase.PREPARING),
+            running=phases.count(LocalJobPhase.RUNNING),
+            stopping=phases.count(LocalJobPhase.STOPPING),
+            waiting=phases.count(LocalJobPhase.WAITING),
+            reporting=phases.count(LocalJobPhase.ENDED),
             started=self.context.started,
             restarted=self.context.restarted,
             completed=self.context.completed,
@@ -306,30 +315,32 @@ class Agent:
 
     async def _serve(self) -> None:
         await self.heartbeat.join()
-        await self._claim()
+        await self._kill_leftover_processes()
         self._start_limits.seen()
         await _run_until_first_done(
-            self._follow(),
+            self._watch_cluster_state(),
             self._check_and_reconcile(),
             self.heartbeat.run(),
-            self._maintain(),
+            self._run_maintenance_loop(),
             self.storage.run(),
-            self._watch_notice(),
+            self._watch_preemption_notice(),
             self._record_losses(),
         )
 
-    async def _claim(self) -> None:
+    async def _kill_leftover_processes(self) -> None:
         """Kill processes left by earlier agents. Call this after joining, so that a rejected agent kills nothing."""
-        records = await self.context.on_disk(self.context.state_db.entries)
+        records = await self.context.run_in_disk_pool(self.context.state_db.entries)
         boot_id = self.context.boot_id
         active_dirs = [
-            Path(record.folder) for record in records if not record.reported and record.process.boot_id == boot_id
+            Path(record.folder)
+            for record in records
+            if not record.mark_job_reported and record.process.boot_id == boot_id
         ]
         await self.context.driver.claim(self.heartbeat.incarnation, active_dirs)
 
     # --- Reconciliation ---
 
-    async def _follow(self) -> None:
+    async def _watch_cluster_state(self) -> None:
         index = 0
         while True:
             try:
@@ -346,9 +357,9 @@ class Agent:
         await self.self_check.first(self.heartbeat.facts)
         if refusal := self.self_check.refusal:
             self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal))
-        await _run_until_first_done(self._reconcile(), self.self_check.run())
+        await _run_until_first_done(self._run_reconcile_loop(), self.self_check.run())
 
-    async def _reconcile(self) -> None:
+    async def _run_reconcile_loop(self) -> None:
         while True:
             start_s = self._clock.boot_s()
             self._wake.clear()
@@ -371,7 +382,7 @@ class Agent:
             return
         view, index = read_result.value, read_result.index
         is_stale = index < self._index
-        if is_stale and not self._start_limits.view_problem():
+        if is_stale and not self._start_limits.stale_view_reason():
             return
         if view.incarnation is None or view.incarnation != self.heartbeat.incarnation:
             if view.incarnation is not None and view.incarnation > self.heartbeat.incarnation:
@@ -387,12 +398,12 @@ class Agent:
                 self.context.timing = view.timing
                 self.heartbeat.reschedule()
             self.runners.assigned = frozenset(assigned)
-            self.runners.forget_settled(assigned.keys())
-        actions = plan(
+            self.runners.remove_finished_runners(assigned.keys())
+        actions = plan_job_actions(
             [a.job for a in view.assignments],
-            [a.local_job() for a in self.runners.values()],
+            [a.local_job_state() for a in self.runners.values()],
             self._clock.boot_s(),
-            self._start_limits.capacity(self.heartbeat.facts, self.node.unsettled, view),
+            self._start_limits.capacity(self.heartbeat.facts, self.node.unavailable_gpus, view),
         )
         if is_stale:
             # A stale view must not start or stop jobs, but releasing new assignments is always safe.
@@ -400,20 +411,20 @@ class Agent:
         if not actions:
             return
         try:
-            self.context.state_db.record_index(index)
+            self.context.state_db.record_log_index(index)
         except StateDbError as error:
             # Running jobs continue, but no job starts without a record.
             log.error("event=pass_skipped error=%s", error)
             return
         for action in actions:
-            self.runners.perform(action, assigned.get((action.job, action.fence)))
+            self.runners.perform_action(action, assigned.get((action.job, action.fence)))
         logged_actions = [action for action in actions if action.kind is not ActionKind.FORGET]
         if logged_actions:
             log.info("event=pass index=%d did=%s", index, _summarize_actions(logged_actions))
 
     # --- Preemption by the provider or the machine's owner ---
 
-    async def _watch_notice(self) -> None:
+    async def _watch_preemption_notice(self) -> None:
         """Poll for a preemption notice. On notice, reject new jobs, stop running jobs and copy artifacts to other
         nodes.
 
@@ -425,7 +436,9 @@ class Agent:
             if notice_text != self.context.notice:
                 log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
                 self.context.notice = notice_text
-                if notice_text:  # After a withdrawal, `_maintain` updates `not_ready`, since other reasons may apply.
+                if (
+                    notice_text
+                ):  # After a withdrawal, `_run_maintenance_loop` updates `not_ready`, since other reasons may apply.
                     self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=notice_text))
             if notice_text:
                 self.runners.stop_all(notice_text)
@@ -450,13 +463,15 @@ class Agent:
 
     # --- Maintenance ---
 
-    async def _maintain(self) -> None:
+    async def _run_maintenance_loop(self) -> None:
         while True:
             await asyncio.sleep(self.options.upkeep_every_s)
             facts = await self.node.facts()
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
-            secrets_error = await self.context.on_disk(secrets_file.validation_error, self.options.program_env_file)
+            secrets_error = await self.context.run_in_disk_pool(
+                secrets_file.validation_error, self.options.program_env_file
+            )
             leaving_reason = SHUTDOWN_REASON if self._start_limits.leaving else ""
             not_ready_reason = (
                 leaving_reason
@@ -466,18 +481,20 @@ class Agent:
                 or secrets_error[:256]
             )
             reported_facts = replace(
-                facts, not_ready=not_ready_reason or self.self_check.refusal or self._start_limits.view_problem()
+                facts, not_ready=not_ready_reason or self.self_check.refusal or self._start_limits.stale_view_reason()
             )
             if (state := self._replica.live_state()) is not None:
                 self.context.programs.retry_fetches(state)
-                await self.context.on_disk(self.context.programs.look, state.templates())
-            self.heartbeat.tell(reported_facts, self._programs())
+                await self.context.run_in_disk_pool(self.context.programs.look, state.templates())
+            self.heartbeat.tell(reported_facts, self._program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
             await self.node.sweep(self.logs, active_jobs)
             self._wake.set()
 
     def _check_idle_gpus(self) -> None:
-        running = {runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is Phase.RUNNING}
+        running = {
+            runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is LocalJobPhase.RUNNING
+        }
         limit_s = self.context.timing.gpu_idle_ms / 1000
         self._idle_gpus.update(self.node.telemetry, running, self._clock.boot_s(), limit_s)
         if self.context.feature_level >= 4:  # Earlier releases cannot decode this report.
@@ -493,9 +510,9 @@ class Agent:
                 await record_losses(runner)
             if self._clock.boot_s() - last_repair_s >= LOSS_REPAIR_INTERVAL_S:
                 last_repair_s = self._clock.boot_s()
-                await context.on_disk(next, repair_steps)
+                await context.run_in_disk_pool(next, repair_steps)
 
-    def _programs(self) -> dict[str, str]:
+    def _program_status(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
         context = self.context
         if context.feature_level < PROGRAM_STATUS_LEVEL:
@@ -517,7 +534,7 @@ async def _run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> Non
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _summarize_actions(actions: Sequence[Action]) -> str:
+def _summarize_actions(actions: Sequence[JobAction]) -> str:
     """Summarize actions for the log, with at most 5 jobs per kind: `start=w1.1,w2.1 stop=w3.1(stop requested)`."""
     parts = []
     for kind in ActionKind:

@@ -69,15 +69,15 @@ async def check_data_directory(context: AgentContext) -> None:
     processes as its own.
     """
     record = context.data_dir / LOCATION_FILE
-    recorded, actual = await context.on_disk(_locations, record)
+    recorded, actual = await context.run_in_disk_pool(_recorded_and_actual_locations, record)
     if recorded == actual:
         return
     if recorded:
         await wait_for_predecessor(context)
-    await context.on_disk(record.write_bytes, actual)
+    await context.run_in_disk_pool(record.write_bytes, actual)
 
 
-def _locations(record: Path) -> tuple[bytes, bytes]:
+def _recorded_and_actual_locations(record: Path) -> tuple[bytes, bytes]:
     """Return the recorded location of the data directory (empty if there is none) and the actual one."""
     status = record.parent.stat()
     return record.read_bytes() if record.exists() else b"", f"{status.st_dev}:{status.st_ino}\n".encode()

@@ -9,17 +9,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from executors.agent.node_programs import NodePrograms
-from executors.agent.project_builds import ProjectBuilds
+from executors.agent.node_programs import ProgramFailureTracker
+from executors.agent.project_builds import ProjectBuildCache
 from executors.agent.state_db import StateDb, StateDbError
 from executors.drivers.base import Driver
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu.grant import GpuGrant
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.gpu.grant import GpuAllowlist
 from executors.machine.host import GIB, Clock
-from executors.machine.preemption_notice import PreemptionNotice
-from executors.storage.fetch import FetchTimeouts, Transfers
+from executors.machine.preemption_notice import PreemptionNoticePoller
+from executors.storage.fetch import ArtifactDownloader, FetchTimeouts
 from executors.storage.store import BlobStore
-from executors.threads import on_thread
+from executors.threads import run_in_thread_pool
 from statemachine import queries
 from statemachine.commands import Command, encode_command
 from statemachine.errors import Result
@@ -56,7 +56,7 @@ class AgentContext:
     driver: Driver
     #: Triggers the agent's next reconciliation pass.
     wake: Callable[[], None]
-    transfers: Transfers
+    transfers: ArtifactDownloader
     #: Called after a checkpoint has been registered.
     saved: Callable[[], None] = lambda: None
     #: Called with the GPUs of a job whose process has exited.
@@ -66,9 +66,9 @@ class AgentContext:
     #: Called with the digests of files that the cluster has just registered as stored on this node.
     made: Callable[[Iterable[str]], None] = lambda digests: None
     #: Built code versions of projects, or None if this machine cannot build them.
-    projects: ProjectBuilds | None = None
+    projects: ProjectBuildCache | None = None
     #: Tracks the templates and code versions that cannot run on this node.
-    programs: NodePrograms = field(default_factory=NodePrograms)
+    programs: ProgramFailureTracker = field(default_factory=ProgramFailureTracker)
     timing: Timing = field(default_factory=Timing)
     #: Time at which the last acknowledged heartbeat was sent. Every lease is measured from this time.
     last_heartbeat_s: float = 0.0
@@ -90,16 +90,16 @@ class AgentContext:
         state = self.replica.live_state()
         return state.cluster.feature_level if state is not None else 1
 
-    async def on_disk(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        return await on_thread(self.disk, call, *args, **kwargs)
+    async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await run_in_thread_pool(self.disk, call, *args, **kwargs)
 
     async def read(self, query: Callable[[State], T]) -> T:
         """Run a short, side-effect-free query on the cluster state and return its value. Raises ReplicaError."""
         return (await self.replica.read(query)).value
 
-    async def resolved(self, digest: str) -> ResolvedInput:
+    async def resolve_file_holders(self, digest: str) -> ResolvedInput:
         """Look up the nodes that currently store a file. Raises ReplicaError."""
-        return await self.read(lambda state: queries.resolve(state, "", digest))
+        return await self.read(lambda state: queries.resolve_input(state, "", digest))
 
     async def propose(self, commands: Sequence[Command]) -> tuple[Result, ...]:
         """Commit commands in order in one proposal, and return one result per command. Raises ReplicaError."""
@@ -144,10 +144,10 @@ class AgentOptions:
     self_check_every_s: float = 0.0
     gpu_scan_every_s: float = 60.0
     #: The GPUs of this machine that the node may offer to the cluster.
-    gpu_grant: GpuGrant = field(default_factory=GpuGrant)
+    gpu_grant: GpuAllowlist = field(default_factory=GpuAllowlist)
     #: A shim kills its job this long before the lease expires.
     margin_s: float = 5.0
-    disk_floor: DiskFloor = field(default_factory=DiskFloor)
+    disk_floor: FreeSpaceThreshold = field(default_factory=FreeSpaceThreshold)
     max_log_bytes: int = 16 * 1024 * 1024
     #: File with secret environment variables for job processes.
     program_env_file: Path | None = None
@@ -166,7 +166,7 @@ class AgentOptions:
     #: Interval between storage maintenance checks.
     storage_every_s: float = 5.0
     #: The source of preemption notices for this machine, and its polling interval.
-    notice: PreemptionNotice = field(default_factory=PreemptionNotice)
+    notice: PreemptionNoticePoller = field(default_factory=PreemptionNoticePoller)
     notice_every_s: float = 5.0
     patience: FetchTimeouts = field(default_factory=FetchTimeouts)
     request_timeout_s: float = 10.0

@@ -18,7 +18,7 @@ from executors.agent.clones import wait_for_predecessor
 from executors.agent.context import AgentContext
 from executors.agent.runner.job_runner import JobRunner
 from executors.backoff import Backoff
-from executors.threads import on_thread
+from executors.threads import run_in_thread_pool
 from statemachine.commands.peers import JoinPeer
 from statemachine.errors import Code, Done, Refused
 from statemachine.replica import ReplicaError
@@ -36,7 +36,7 @@ MAX_PROGRESS_PER_HEARTBEAT = 256
 DUE_FRACTION = 0.9
 
 
-class Heartbeat:
+class HeartbeatSender:
     """Maintains one node's cluster membership. `renewable` returns the jobs whose leases a heartbeat extends."""
 
     def __init__(
@@ -93,7 +93,7 @@ class Heartbeat:
     async def join(self) -> None:
         """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
         context, clock = self._context, self._context.clock
-        for pause_s in Backoff(0.1, 5.0).pauses():
+        for pause_s in Backoff(0.1, 5.0).retry_delays():
             sent_s, facts = clock.boot_s(), self.facts
             command = JoinPeer(
                 context.peer, self.incarnation, context.boot_id, self._role, self._address, facts, clock.wall_ms()
@@ -130,7 +130,9 @@ class Heartbeat:
             if not context.driver.is_reachable():
                 woken_s, retry_s = context.clock.boot_s(), 1.0
                 continue  # The SSH host is unreachable, so do not report it as alive.
-            progress_runners = await on_thread(self._thread, self._progress, self._renewable())
+            progress_runners = await run_in_thread_pool(
+                self._thread, self._runners_with_due_progress, self._renewable()
+            )
             woken_s = context.clock.boot_s()
             last_sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
             has_changes = bool(progress_runners) or (self.facts, self.load, self.programs, self.idle_gpus) != last_sent
@@ -173,10 +175,10 @@ class Heartbeat:
             self._idle_gpus_sent = idle_gpus
             async with self._sent:
                 self._sent.notify_all()
-        await on_thread(self._thread, self._renew_leases, self._renewable())
+        await run_in_thread_pool(self._thread, self._renew_leases, self._renewable())
         return True
 
-    def _progress(self, runners: list[JobRunner]) -> list[JobRunner]:
+    def _runners_with_due_progress(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
         now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE_FRACTION
         return list(

@@ -15,12 +15,12 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from executors.agent.context import AgentContext
-from executors.jobs.job_dir import sweep_checkpoints
-from executors.jobs.logs import Logs
+from executors.jobs.job_dir import delete_stale_checkpoints
+from executors.jobs.logs import JobLogReader
 from executors.machine import host
 from executors.machine.gpu import health
-from executors.machine.gpu.health import SuspectGpus, Telemetry, devices_to_blame
-from executors.machine.gpu.nvml import GpuReading, Scan, Scanner
+from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, devices_to_blame
+from executors.machine.gpu.nvml import GpuReading, GpuScanResult, Scanner
 from statemachine.commands.peers import DrainGpu
 from statemachine.replica import ReplicaError
 from statemachine.types import Gpu, MachineLoad, PeerFacts
@@ -36,16 +36,16 @@ LOAD_EVERY_S = 60.0
 CPU_STEP_PERCENT = 20
 
 
-class NodeFacts:
+class NodeFactsCollector:
     """Measures the resources of one agent's machine. The agent calls `facts` and `sweep` every few seconds."""
 
     def __init__(
         self, context: AgentContext, gpus: Scanner, held_gpus: Callable[[], Mapping[str, Collection[str]]]
     ) -> None:
         """Create the monitor. `held_gpus` returns the jobs on each GPU that is in use on this node."""
-        self.suspects = SuspectGpus()
+        self.suspects = SuspectGpuTracker()
         #: Telemetry of all GPUs as of the last scan, for /metrics.
-        self.telemetry: tuple[Telemetry, ...] = ()
+        self.telemetry: tuple[GpuTelemetry, ...] = ()
         self._held_gpus = held_gpus
         #: The GPU of an Apple machine, which NVML does not detect.
         self._metal: tuple[Gpu, ...] = ()
@@ -59,13 +59,13 @@ class NodeFacts:
         self._gpus = gpus
         self._low_disk = ""
         self._base = PeerFacts()
-        self._scan = Scan()
+        self._scan = GpuScanResult()
         self._scanned_s = 0.0
         self._swept_s = 0.0
         #: Baseline memory use of each GPU while none of this node's jobs was using it.
         self._idle_bytes: dict[str, int] = {}
         #: None outside a container, where the GPU driver's PIDs are valid in this process's PID namespace.
-        self._foreign_programs = health.ForeignPrograms() if health.in_container() else None
+        self._foreign_programs = health.ExternalProcessTracker() if health.in_container() else None
         #: GPUs whose memory has not been freed since their job finished, with the time at which the job finished.
         self._settling: dict[str, float] = {}
         #: GPUs in `_settling` that had timed out when the last scan started. Only a scan can show that memory is still
@@ -73,13 +73,13 @@ class NodeFacts:
         self._overdue: frozenset[str] = frozenset()
 
     @property
-    def unsettled(self) -> frozenset[str]:
+    def unavailable_gpus(self) -> frozenset[str]:
         """The GPUs on which no job may start, because their memory is not yet free or they are suspect but not yet
         drained.
         """
         return frozenset(self._settling) | frozenset(self.suspects.suspicions)
 
-    def first_facts(self) -> PeerFacts:
+    def measure_initial_facts(self) -> PeerFacts:
         """Scan the GPUs for the first time, and return the node facts to send when joining the cluster. Blocking."""
         facts, options = self._context.driver.facts(), self._context.options
         self._base = PeerFacts(
@@ -87,7 +87,7 @@ class NodeFacts:
             platform=facts.platform,
             release=options.release,
             cpu_cores=facts.cpu_cores,
-            cpu_slots=self._slots(facts.cpu_cores),
+            cpu_slots=self._cpu_slot_count(facts.cpu_cores),
             ram_bytes=facts.ram_bytes,
             disk_bytes=facts.disk_bytes,
             labels=options.labels,
@@ -98,9 +98,9 @@ class NodeFacts:
         self._scan_gpus(frozenset(), None)
         if self._scan.absent:
             log.log(logging.WARNING if self._scan.gpus else logging.INFO, "event=no_gpus reason=%s", self._scan.absent)
-        return self._facts()
+        return self._build_node_facts()
 
-    def _slots(self, cores: int) -> int:
+    def _cpu_slot_count(self, cores: int) -> int:
         options = self._context.options
         if options.cpu_slots is not None:
             return options.cpu_slots
@@ -112,17 +112,17 @@ class NodeFacts:
         now, settling = self._context.clock.boot_s(), dict(self._settling)
         self._overdue = frozenset(uuid for uuid, since in settling.items() if now - since >= GPU_SETTLE_S)
         if settling or now - self._scanned_s >= self._context.options.gpu_scan_every_s:
-            await self._context.on_disk(self._scan_gpus, frozenset(settling), self._held_gpus())
-        return await self._context.on_disk(self._facts)
+            await self._context.run_in_disk_pool(self._scan_gpus, frozenset(settling), self._held_gpus())
+        return await self._context.run_in_disk_pool(self._build_node_facts)
 
     def ended(self, gpus: Collection[str]) -> None:
         """Record that the last job on these GPUs has finished. The GPUs are reused once their memory is free."""
         for uuid in gpus:
             self._settling.setdefault(uuid, self._context.clock.boot_s())
 
-    def _facts(self) -> PeerFacts:
+    def _build_node_facts(self) -> PeerFacts:
         floor, disks, was_low = self._context.options.disk_floor, self._context.driver.disks(), bool(self._low_disk)
-        shortages = (floor.shortage(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
+        shortages = (floor.low_disk_message(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
         if bool(self._low_disk) != was_low:
             log.warning(
@@ -137,7 +137,7 @@ class NodeFacts:
         )
         return replace(
             self._base,
-            gpus=tuple(self._with_fault(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus),
+            gpus=tuple(self._gpu_with_memory_fault(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus),
             gpu_driver=self._scan.driver,
             cuda=self._scan.cuda,
             disk_free_bytes=self._disk_free_bytes,
@@ -163,7 +163,7 @@ class NodeFacts:
                 health.round_to_step(previous_load.ram_free_bytes, ram_free_bytes, step, up=False),
             )
 
-    def _with_fault(self, gpu: Gpu) -> Gpu:
+    def _gpu_with_memory_fault(self, gpu: Gpu) -> Gpu:
         if gpu.fault or not self._is_memory_overdue(gpu.uuid):
             return gpu
         return replace(gpu, fault="memory: GPU memory of a finished job has not been freed")
@@ -172,28 +172,30 @@ class NodeFacts:
         """Scan the GPUs, blocking on the driver. `held` maps GPUs to this node's jobs, or is None if not yet known."""
         scan = self._gpus.scan()
         if not scan.gpus:
-            scan = Scan(self._metal, absent=scan.absent)
+            scan = GpuScanResult(self._metal, absent=scan.absent)
         self._scan, self._scanned_s = scan, self._context.clock.boot_s()
         readings = scan.readings or {}
         telemetry = []
         for gpu in scan.gpus:
             reading = readings.get(gpu.uuid)
             busy = held is None or gpu.uuid in held or gpu.uuid in settling
-            foreign_bytes = self._foreign_bytes(gpu.uuid, reading, busy) if reading else 0
-            self._reported[gpu.uuid] = health.reported_gpu(gpu, reading, foreign_bytes, self._reported.get(gpu.uuid))
+            foreign_bytes = self._external_gpu_memory_bytes(gpu.uuid, reading, busy) if reading else 0
+            self._reported[gpu.uuid] = health.build_gpu_report(
+                gpu, reading, foreign_bytes, self._reported.get(gpu.uuid)
+            )
             if reading is not None:
-                self._settle(gpu.uuid, reading.used_bytes - foreign_bytes, gpu.uuid in settling)
+                self._track_gpu_memory_release(gpu.uuid, reading.used_bytes - foreign_bytes, gpu.uuid in settling)
                 self.suspects.record_clocks(gpu.uuid, reading.slowdown)
             elif gpu.uuid in settling and not gpu.fault:
                 self._settling.pop(gpu.uuid, None)  # Without a memory reading, there is nothing to wait for.
             memory_by_job = (
                 self._memory_of_jobs(reading, foreign_bytes, (held or {}).get(gpu.uuid, ())) if reading else {}
             )
-            telemetry.append(Telemetry(gpu, reading, foreign_bytes, gpu.uuid in self._settling, memory_by_job))
+            telemetry.append(GpuTelemetry(gpu, reading, foreign_bytes, gpu.uuid in self._settling, memory_by_job))
         for device, xid in scan.xids:
             for gpu in scan.gpus:
                 if device in (gpu.uuid, gpu.part_of):
-                    self.suspects.event(gpu.uuid, xid)
+                    self.suspects.record_xid_event(gpu.uuid, xid)
         present_uuids = {gpu.uuid for gpu in scan.gpus}
         for uuid in settling - present_uuids:
             self._settling.pop(uuid, None)  # The device was removed.
@@ -212,28 +214,30 @@ class NodeFacts:
             lambda pid: health.find_job_of_process(pid, jobs_dir) if pids_are_valid and holders else "",
         )
 
-    def _foreign_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
+    def _external_gpu_memory_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
         """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
         jobs_dir = self._context.data_dir / "jobs"
         if self._foreign_programs is None:
-            return health.foreign_memory(reading, lambda pid: bool(health.find_job_of_process(pid, jobs_dir)), busy)
+            return health.external_gpu_memory(
+                reading, lambda pid: bool(health.find_job_of_process(pid, jobs_dir)), busy
+            )
         # A finished job's processes do not outlive the timeout, so any that remain were started by others during the
         # job.
         foreign_pids = self._foreign_programs.seen(uuid, reading, busy and not self._is_memory_overdue(uuid))
-        return health.foreign_memory(reading, lambda pid: pid not in foreign_pids, busy)
+        return health.external_gpu_memory(reading, lambda pid: pid not in foreign_pids, busy)
 
     def _is_memory_overdue(self, uuid: str) -> bool:
         """Return whether a GPU still has memory in use that a finished job should have freed by now."""
         return uuid in self._overdue and uuid in self._settling
 
-    def _settle(self, uuid: str, used_bytes: int, settling: bool) -> None:
+    def _track_gpu_memory_release(self, uuid: str, used_bytes: int, settling: bool) -> None:
         """Record a GPU's memory use. The GPU counts as free once its use has returned to the level before the job."""
         if not settling:
             self._idle_bytes[uuid] = min(used_bytes, self._idle_bytes.get(uuid, used_bytes))
         elif used_bytes <= self._idle_bytes.get(uuid, 0) + GPU_SLACK_BYTES:
             self._settling.pop(uuid, None)
 
-    async def sweep(self, logs: Logs, held: Sequence[tuple[str, Path]]) -> None:
+    async def sweep(self, logs: JobLogReader, held: Sequence[tuple[str, Path]]) -> None:
         """Ask the cluster to drain suspect GPUs, and periodically delete old job directories and checkpoints.
 
         `held` lists the work ID and directory of each unfinished job.
@@ -241,13 +245,15 @@ class NodeFacts:
         context, options = self._context, self._context.options
         now = context.clock.boot_s()
         try:
-            await self._drain_suspects()
+            await self._drain_suspect_gpus()
             if now - self._swept_s < SWEEP_EVERY_S:
                 return
             self._swept_s = now
             work_ids, folders = [work for work, _ in held], [folder for _, folder in held]
-            deleted = await context.on_disk(logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes)
-            deleted += await context.on_disk(sweep_checkpoints, context.data_dir, work_ids, options.checkpoints_kept_s)
+            deleted = await context.run_in_disk_pool(logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes)
+            deleted += await context.run_in_disk_pool(
+                delete_stale_checkpoints, context.data_dir, work_ids, options.checkpoints_kept_s
+            )
             if context.projects is not None:
                 await context.projects.delete_unused(0.0 if self._low_disk else options.checkpoints_kept_s)
         except (ReplicaError, OSError) as error:
@@ -256,11 +262,11 @@ class NodeFacts:
         if deleted:
             log.info("event=old_files_deleted folders=%d", len(deleted))
 
-    async def _drain_suspects(self) -> None:
+    async def _drain_suspect_gpus(self) -> None:
         """Ask the cluster to drain suspect GPUs."""
         if failed := self.suspects.failures_to_check():
             blamed = await self._context.read(partial(devices_to_blame, peer=self._context.peer, failed=failed))
-            self.suspects.blame(blamed)
+            self.suspects.mark_gpus_suspect(blamed)
         if not self.suspects.suspicions:
             return
         duration_ms = self._context.timing.gpu_suspect_ms

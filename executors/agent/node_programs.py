@@ -1,4 +1,5 @@
-"""`NodePrograms`: reports the templates and code versions that cannot run on a node, so the scheduler avoids them.
+"""`ProgramFailureTracker`: reports the templates and code versions that cannot run on a node, so the scheduler avoids
+them.
 
 A template whose directory or executable is missing is reported until the path exists or the template changes. If
 recovery cannot be detected, as with a failed build, one work item is retried with exponential backoff. A code version
@@ -37,7 +38,7 @@ class ProgramFailure:
     until_s: float
 
 
-class NodePrograms:
+class ProgramFailureTracker:
     """Tracks the programs that cannot run on this node. Use it only from the agent's event loop.
 
     `tell` is called when a change should be sent to the cluster immediately.
@@ -70,14 +71,16 @@ class NodePrograms:
         self._program_failures[name] = ProgramFailure(why[:MAX_CHARS], template, paths, failure_count, until_s)
         self._notify()
 
-    def not_fetched(self, packed: ResolvedInput) -> None:
+    def record_fetch_failure(self, packed: ResolvedInput) -> None:
         """Record that a code version could not be fetched from any of its sources."""
-        self._failed_sources[packed.digest] = _sources(packed)
+        self._failed_sources[packed.digest] = _archive_source_nodes(packed)
 
     def retry_fetches(self, state: State) -> None:
         """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
         for digest, previous_sources in list(self._failed_sources.items()):
-            current_sources = self._failed_sources[digest] = _sources(queries.resolve(state, "", digest))
+            current_sources = self._failed_sources[digest] = _archive_source_nodes(
+                queries.resolve_input(state, "", digest)
+            )
             if current_sources - previous_sources:
                 del self._failed_sources[digest]
                 self._program_failures.pop(digest, None)
@@ -96,5 +99,5 @@ class NodePrograms:
                 self._program_failures.pop(name, None)
 
 
-def _sources(packed: ResolvedInput) -> set[str]:
+def _archive_source_nodes(packed: ResolvedInput) -> set[str]:
     return {node for node, _ in (*packed.holders, *packed.store_nodes)}

@@ -17,7 +17,7 @@ from executors.process import control as process_control
 from executors.process import shim, shim_client
 from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import remove_tree
-from executors.text.files import BadText
+from executors.text.files import InvalidTextError
 from statemachine.settings.templates import Template
 
 #: A probe needs no grace period, so its lease only has to exceed its timeout by the shim's safety margin.
@@ -71,9 +71,9 @@ class ProbeRunner:
             margin_s=LEASE_MARGIN_S,
             cpus=self.cpus,
         )
-        variables = await asyncio.to_thread(self._prepare, folder)
+        variables = await asyncio.to_thread(self._prepare_job_directory, folder)
         await self.driver.populate(folder, {}, template, None)
-        lease_ends_at_s = shim.boot_s() + timeout_s + 2 * LEASE_MARGIN_S
+        lease_ends_at_s = shim.seconds_since_boot() + timeout_s + 2 * LEASE_MARGIN_S
         process = await self.driver.start(folder.path, order, lease_ends_at_s, variables)
         try:
             await self.driver.wait(folder.path, process)
@@ -84,21 +84,21 @@ class ProbeRunner:
                     await asyncio.create_task(self.driver.end(folder.path, process))
             raise
         await self.driver.collect(folder.path, template)
-        return await asyncio.to_thread(_output, folder.path)
+        return await asyncio.to_thread(_read_probe_result, folder.path)
 
-    def _prepare(self, folder: JobDir) -> Mapping[str, str]:
+    def _prepare_job_directory(self, folder: JobDir) -> Mapping[str, str]:
         """Create the job directory and return the variables that the node adds to every job."""
-        process_control.private_dir(folder.path.parent)
-        process_control.private_dir(folder.path)
+        process_control.ensure_private_dir(folder.path.parent)
+        process_control.ensure_private_dir(folder.path)
         try:
             return secrets_file.read(self.env_file) if self.env_file is not None else {}
-        except BadText:
+        except InvalidTextError:
             return {}  # The agent reports an unreadable file separately.
 
 
-def _output(folder: Path) -> str:
+def _read_probe_result(folder: Path) -> str:
     """Return the last line of a finished probe's output. Raises ProbeError if the probe failed."""
-    record = shim_client.exit_record(folder)
+    record = shim_client.read_exit_record(folder)
     if record is None:
         reason = _error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "no output"
         raise ProbeError(f"the test job's shim exited without recording an exit status: {reason}")

@@ -1,4 +1,4 @@
-"""`ProjectBuilds`: the code versions that this node has unpacked and built, from which jobs copy their files.
+"""`ProjectBuildCache`: the code versions that this node has unpacked and built, from which jobs copy their files.
 
     <data>/projects/NAME/tree     source files and build outputs; never moved, because environments embed the path
     <data>/projects/NAME/build    the build's job directory: shim instructions, logs and exit record
@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from executors.jobs import project_build
 from executors.jobs.project_build import BuildFailed
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
 from executors.process import control as process_control
 from executors.process import shim_client
@@ -34,8 +34,8 @@ from executors.process.shim_client import ShimOrder
 from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
-from executors.storage.packed_tree import BadTree
-from executors.threads import on_thread
+from executors.storage.packed_tree import TreeArchiveError
+from executors.threads import run_in_thread_pool
 from statemachine.settings.projects import ProjectVersion
 
 log = logging.getLogger(__name__)
@@ -54,10 +54,10 @@ class ReadyMarker(Struct, frozen=True):
     size_bytes: int
 
 
-class ProjectBuilds:
+class ProjectBuildCache:
     """Builds and caches code versions. Use it only from the agent's event loop.
 
-    `in_use` returns the versions that unfinished jobs use.
+    `versions_in_use` returns the versions that unfinished jobs use.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class ProjectBuilds:
         disk: Executor,
         clock: Clock,
         boot_id: str,
-        disk_floor: DiskFloor,
+        disk_floor: FreeSpaceThreshold,
     ) -> None:
         self._root = root
         self._disk = disk
@@ -92,7 +92,7 @@ class ProjectBuilds:
 
     def find(self) -> None:
         """Load the builds that earlier processes of this node completed. Blocking."""
-        process_control.private_dir(self._root)
+        process_control.ensure_private_dir(self._root)
         for path in self._root.glob("*/ready"):
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=ReadyMarker)
@@ -107,34 +107,36 @@ class ProjectBuilds:
         build_task = self._build_tasks.get(name)
         if build_task is None:
             build_task = self._build_tasks[name] = asyncio.create_task(
-                self._tree(name, version, fetch), name=f"build of {name}"
+                self._fetch_and_build_tree(name, version, fetch), name=f"build of {name}"
             )
-            build_task.add_done_callback(partial(self._made, name))
+            build_task.add_done_callback(partial(self._on_build_done, name))
         return await asyncio.shield(build_task)
 
-    def _made(self, name: str, build_task: asyncio.Task[Path]) -> None:
+    def _on_build_done(self, name: str, build_task: asyncio.Task[Path]) -> None:
         del self._build_tasks[name]
         if not build_task.cancelled() and (error := build_task.exception()) is not None:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
-    async def _tree(self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
+    async def _fetch_and_build_tree(
+        self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]
+    ) -> Path:
         folder = self._root / name
-        if name not in self._ready or not await on_thread(self._disk, (folder / "ready").exists):
+        if name not in self._ready or not await run_in_thread_pool(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
             await fetch()  # Download while other versions are being built.
             async with self._build_lock:
                 packed = await fetch()  # The archive may have been evicted in the meantime.
-                await on_thread(self._disk, self._clear, folder)
+                await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
                 try:
-                    await on_thread(self._disk, packed_tree.unpack, packed, folder / "tree")
+                    await run_in_thread_pool(self._disk, packed_tree.unpack, packed, folder / "tree")
                     await self._build(folder, version)
-                    self._ready[name] = await on_thread(self._disk, _finish, folder, version)
-                except (BuildFailed, BadTree, OSError):
+                    self._ready[name] = await run_in_thread_pool(self._disk, _validate_and_mark_ready, folder, version)
+                except (BuildFailed, TreeArchiveError, OSError):
                     # Keep the build log until the next attempt.
-                    await on_thread(self._disk, remove_tree, folder / "tree")
+                    await run_in_thread_pool(self._disk, remove_tree, folder / "tree")
                     raise
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
-        await on_thread(self._disk, os.utime, folder / "ready")
+        await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
     async def _build(self, folder: Path, version: ProjectVersion) -> None:
@@ -149,26 +151,28 @@ class ProjectBuilds:
             nice=19,
             grace_s=5.0,
         )
-        await on_thread(self._disk, build_dir.mkdir, mode=0o700)
+        await run_in_thread_pool(self._disk, build_dir.mkdir, mode=0o700)
         deadline_s, abort_reason = clock.boot_s() + BUILD_TIMEOUT_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
-        process = await on_thread(self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id)
+        process = await run_in_thread_pool(self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id)
         exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
             while not exit_task.done() and not (
-                abort_reason := await on_thread(self._disk, self._abort_reason, deadline_s)
+                abort_reason := await run_in_thread_pool(self._disk, self._abort_reason, deadline_s)
             ):
-                await on_thread(self._disk, shim_client.renew, build_dir, clock.boot_s() + LEASE_S)
+                await run_in_thread_pool(self._disk, shim_client.renew_lease, build_dir, clock.boot_s() + LEASE_S)
                 await asyncio.wait([exit_task], timeout=RENEW_S)
         finally:
             if not exit_task.done():
                 exit_task.cancel()
-                await on_thread(self._disk, process_control.end, process, build_dir, self._boot_id)
-        exit_record = await on_thread(self._disk, shim_client.exit_record, build_dir)
+                await run_in_thread_pool(
+                    self._disk, process_control.kill_shim_and_job, process, build_dir, self._boot_id
+                )
+        exit_record = await run_in_thread_pool(self._disk, shim_client.read_exit_record, build_dir)
         if abort_reason:
             raise BuildFailed(f"the build was stopped: {abort_reason}; see {build_dir}/stdout.log for its output")
         if exit_record is None or exit_record.code or exit_record.signal:
-            stderr = await on_thread(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
+            stderr = await run_in_thread_pool(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
             raise BuildFailed(stderr.strip() or "the build was killed")
 
     def _abort_reason(self, deadline_s: float) -> str:
@@ -176,15 +180,15 @@ class ProjectBuilds:
         if self._clock.boot_s() >= deadline_s:
             return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
         usage = shutil.disk_usage(self._root)
-        return self._disk_floor.shortage(usage.free, usage.total)
+        return self._disk_floor.low_disk_message(usage.free, usage.total)
 
-    def _clear(self, folder: Path) -> None:
+    def _kill_and_delete_build(self, folder: Path) -> None:
         """Kill the remaining processes of a build and delete its directory. Blocking."""
         build_dir = folder / "build"
         if shim_process := process_control.find_shim(build_dir, self._boot_id):
-            process_control.end(shim_process, build_dir, self._boot_id)
+            process_control.kill_shim_and_job(shim_process, build_dir, self._boot_id)
         if build_dir.exists():
-            process_control.end_leftovers(build_dir, self._boot_id)
+            process_control.kill_leftover_processes(build_dir, self._boot_id)
         remove_tree(folder)
 
     async def delete_unused(self, unused_s: float = 0.0) -> int:
@@ -202,7 +206,7 @@ class ProjectBuilds:
                     )
                     self._ready.pop(path.name, None)
         for path in to_delete:
-            await on_thread(self._disk, self._clear, path)
+            await run_in_thread_pool(self._disk, self._kill_and_delete_build, path)
         return len(to_delete)
 
     async def close(self) -> None:
@@ -213,7 +217,7 @@ class ProjectBuilds:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _finish(folder: Path, version: ProjectVersion) -> ReadyMarker:
+def _validate_and_mark_ready(folder: Path, version: ProjectVersion) -> ReadyMarker:
     """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):

@@ -1,4 +1,4 @@
-"""Plans the actions that reconcile local jobs with the cluster's assignments. Only `StartLimits` has state.
+"""Plans the actions that reconcile local jobs with the cluster's assignments. Only `JobStartLimiter` has state.
 
     desired state    local phase      action
     run              absent           start the job if there is capacity, otherwise wait
@@ -42,7 +42,7 @@ STALE_VIEW = "the node's view of the cluster state is out of date"
 MAX_REASON_CHARS = 256
 
 
-class Phase(StrEnum):
+class LocalJobPhase(StrEnum):
     """The lifecycle phase of a job on this machine."""
 
     #: Inputs are being fetched, and no process is running yet.
@@ -81,7 +81,7 @@ class LocalJob:
     job: str
     fence: int
     work: str
-    phase: Phase
+    phase: LocalJobPhase
     started_at_s: float = 0.0
     #: Deadline by which the job must have stopped.
     stop_by_s: float = 0.0
@@ -94,7 +94,7 @@ class LocalJob:
 
 
 @dataclass(frozen=True, slots=True)
-class Capacity:
+class StartCapacity:
     """Limits on the jobs that may start on this machine in one reconciliation pass."""
 
     processes: int = 1_000_000
@@ -115,14 +115,16 @@ class Capacity:
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class JobAction:
     kind: ActionKind
     job: str
     fence: int
     reason: str
 
 
-def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacity: Capacity) -> list[Action]:
+def plan_job_actions(
+    desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacity: StartCapacity
+) -> list[JobAction]:
     """Return the actions to perform, in order: stops, then restarts, then starts from the oldest assignment.
 
     `now` must use the same clock as `started_at_s`.
@@ -130,19 +132,25 @@ def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacit
     assigned = {(job.job, job.fence): job for job in desired}
     local = {(job.job, job.fence): job for job in actual}
     actions = [action for key, job in local.items() for action in _plan_local_job(job, assigned.get(key), now)]
-    unfinished = [job for job in actual if job.phase not in (Phase.ENDED, Phase.REPORTED)]
+    unfinished = [job for job in actual if job.phase not in (LocalJobPhase.ENDED, LocalJobPhase.REPORTED)]
     # The cluster may let jobs share a GPU, but a job that is finishing must free the GPU before another job starts.
     busy_gpus = set(capacity.unsettled_gpus)
     for key, job in local.items():
-        if key not in assigned or job.phase not in (Phase.PREPARING, Phase.RUNNING, Phase.WAITING):
+        if key not in assigned or job.phase not in (
+            LocalJobPhase.PREPARING,
+            LocalJobPhase.RUNNING,
+            LocalJobPhase.WAITING,
+        ):
             busy_gpus.update(job.gpus)
     starts_left = 0 if capacity.wait else capacity.starts
-    for job in sorted((job for job in actual if job.phase is Phase.WAITING), key=lambda job: job.due_s):
+    for job in sorted((job for job in actual if job.phase is LocalJobPhase.WAITING), key=lambda job: job.due_s):
         key = job.job, job.fence
-        if reason := _restart_obstacle(job, assigned.get(key), now, capacity):
-            actions.append(Action(ActionKind.GIVE_UP, *key, reason))
+        if reason := _restart_blocked_reason(job, assigned.get(key), now, capacity):
+            actions.append(JobAction(ActionKind.GIVE_UP, *key, reason))
         elif key in assigned and now >= job.due_s and starts_left > 0 and not busy_gpus & set(job.gpus):
-            actions.append(Action(ActionKind.RESTART, *key, "the job process failed and the restart delay has elapsed"))
+            actions.append(
+                JobAction(ActionKind.RESTART, *key, "the job process failed and the restart delay has elapsed")
+            )
             starts_left -= 1
     free_slots = min(capacity.processes - len(unfinished), capacity.fresh)
     active_work_ids = {job.work for job in unfinished}
@@ -155,48 +163,53 @@ def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacit
                 if should_stop
                 else "no job process survived on this node"
             )
-            actions.append(Action(ActionKind.LOST, *key, reason))
+            actions.append(JobAction(ActionKind.LOST, *key, reason))
         elif should_stop:
-            actions.append(Action(ActionKind.RELEASE, *key, new_job.reason or "stop requested before the job started"))
+            actions.append(
+                JobAction(ActionKind.RELEASE, *key, new_job.reason or "stop requested before the job started")
+            )
         elif capacity.refusal:
-            actions.append(Action(ActionKind.RELEASE, *key, capacity.refusal))
+            actions.append(JobAction(ActionKind.RELEASE, *key, capacity.refusal))
         elif (
             free_slots > 0
             and starts_left > 0
             and new_job.work not in active_work_ids
             and not busy_gpus & set(new_job.gpus)
         ):
-            actions.append(Action(ActionKind.START, *key, "assigned to this node"))
+            actions.append(JobAction(ActionKind.START, *key, "assigned to this node"))
             active_work_ids.add(new_job.work)
             free_slots, starts_left = free_slots - 1, starts_left - 1
     return actions
 
 
-def _plan_local_job(local: LocalJob, assigned: Job | None, now: float) -> list[Action]:
-    def act(kind: ActionKind, reason: str) -> list[Action]:
-        return [Action(kind, local.job, local.fence, reason)]
+def _plan_local_job(local: LocalJob, assigned: Job | None, now: float) -> list[JobAction]:
+    def act(kind: ActionKind, reason: str) -> list[JobAction]:
+        return [JobAction(kind, local.job, local.fence, reason)]
 
     may_signal = not local.ordered_at_s or now > local.ordered_at_s + OVERDUE_S
     if assigned is None:
-        if local.phase in (Phase.RUNNING, Phase.STOPPING) and may_signal:
+        if local.phase in (LocalJobPhase.RUNNING, LocalJobPhase.STOPPING) and may_signal:
             return act(ActionKind.KILL, "the job is no longer assigned to this node under this fencing token")
-        if local.phase in (Phase.PREPARING, Phase.WAITING, Phase.ENDED) and not local.ordered_at_s:
+        if (
+            local.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING, LocalJobPhase.ENDED)
+            and not local.ordered_at_s
+        ):
             return act(ActionKind.FORGET, "the job is no longer assigned to this node under this fencing token")
         return []
-    if local.phase is Phase.STOPPING and now > local.stop_by_s + OVERDUE_S and may_signal:
+    if local.phase is LocalJobPhase.STOPPING and now > local.stop_by_s + OVERDUE_S and may_signal:
         return act(ActionKind.KILL, "the job did not stop within its grace period")
     should_stop = assigned.desired is Desired.STOP
-    if should_stop and local.phase is Phase.PREPARING and not local.ordered_at_s:
+    if should_stop and local.phase is LocalJobPhase.PREPARING and not local.ordered_at_s:
         return act(ActionKind.RELEASE, assigned.reason or "stop requested before the job started")
-    if should_stop and local.phase is Phase.RUNNING:
+    if should_stop and local.phase is LocalJobPhase.RUNNING:
         return act(ActionKind.STOP, assigned.reason or "stop requested")
     timeout_s = assigned.timeout_ms / 1000
-    if local.phase is Phase.RUNNING and timeout_s and now - local.started_at_s >= timeout_s:
+    if local.phase is LocalJobPhase.RUNNING and timeout_s and now - local.started_at_s >= timeout_s:
         return act(ActionKind.STOP, f"the job reached its timeout of {timeout_s:g} s")
     return []
 
 
-def _restart_obstacle(local: LocalJob, assigned: Job | None, now: float, capacity: Capacity) -> str:
+def _restart_blocked_reason(local: LocalJob, assigned: Job | None, now: float, capacity: StartCapacity) -> str:
     """Return why a waiting job must not restart. Return "" if it may restart or is no longer assigned to this node."""
     if assigned is None:
         return ""
@@ -213,7 +226,7 @@ def _restart_obstacle(local: LocalJob, assigned: Job | None, now: float, capacit
 
 
 @dataclass(frozen=True, slots=True)
-class AgentView:
+class AgentClusterView:
     """The cluster state that the agent reads in each pass. `incarnation` is None if the node is not registered."""
 
     incarnation: int | None
@@ -225,20 +238,20 @@ class AgentView:
     drained_gpus: frozenset[str] = frozenset()
 
 
-def read_agent_view(state: State, peer: str) -> AgentView:
+def read_agent_view(state: State, peer: str) -> AgentClusterView:
     """Return a node's view of the cluster state. This query blocks log application, so it must be short and pure."""
     node = state.peers.get(peer)
     if node is None:
-        return AgentView(None, state.timing, ())
+        return AgentClusterView(None, state.timing, ())
     drained = frozenset(drain.gpu for drain in node.gpu_drains)
-    assignments = tuple(queries.assignments(state, peer))
+    assignments = tuple(queries.node_job_assignments(state, peer))
     closed_reason = "this node is quarantined" if node.held_until_ms else ""
     if node.draining:
         closed_reason = "this node is drained"
-    return AgentView(node.incarnation, state.timing, assignments, closed_reason, drained)
+    return AgentClusterView(node.incarnation, state.timing, assignments, closed_reason, drained)
 
 
-class StartLimits:
+class JobStartLimiter:
     """Limits job starts on this machine by the age of its cluster view, the start rate and the number of processes."""
 
     def __init__(self, context: AgentContext) -> None:
@@ -255,7 +268,7 @@ class StartLimits:
     def started(self) -> None:
         self._allowance -= 1
 
-    def view_problem(self) -> str:
+    def stale_view_reason(self) -> str:
         """Return why this node would not see new assignments and so should receive none, or an empty string."""
         context = self._context
         limit_s = max(STALE_VIEW_S, 3 * context.timing.heartbeat_ms / 1000)
@@ -263,7 +276,7 @@ class StartLimits:
             return STALE_VIEW
         return context.replica.status().unschedulable_reason[:MAX_REASON_CHARS]
 
-    def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentView) -> Capacity:
+    def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentClusterView) -> StartCapacity:
         """Return the start limits for one pass. `unsettled` lists the GPUs whose memory has not been freed yet."""
         context, options, now = self._context, self._context.options, self._context.clock.boot_s()
         rate = options.starts_per_s
@@ -275,12 +288,12 @@ class StartLimits:
             wait_reason = "the node is stopping"
         elif now - context.last_heartbeat_s > 2 * context.timing.heartbeat_ms / 1000:
             wait_reason = "no heartbeat has been acknowledged recently"
-        return Capacity(
+        return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),
             fresh=context.driver.free_jobs(),
             wait=wait_reason,
-            refusal=facts.not_ready or self.view_problem(),
+            refusal=facts.not_ready or self.stale_view_reason(),
             unsettled_gpus=unsettled,
             elsewhere=view.closed,
             closed_gpus=view.drained_gpus | {gpu.uuid for gpu in facts.gpus if gpu.fault},

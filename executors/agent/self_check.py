@@ -73,12 +73,12 @@ class SelfCheck:
                 version = await run_test_job(self.probes)
             except ProbeError as error:
                 if self._context.driver.is_reachable():  # A lost connection does not mean that an SSH host is faulty.
-                    self._record(str(error), failed_jobs)
+                    self._record_check_result(str(error), failed_jobs)
                 raise
-            self._record("", failed_jobs)
+            self._record_check_result("", failed_jobs)
             return version
 
-    def _record(self, cause: str, failed_jobs: int) -> None:
+    def _record_check_result(self, cause: str, failed_jobs: int) -> None:
         self._failed_jobs = failed_jobs
         if not self._is_enabled:
             return

@@ -27,7 +27,7 @@ import httpx
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, SendHeartbeat
-from executors.agent.reconcile import Phase
+from executors.agent.reconcile import LocalJobPhase
 from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
 from executors.drivers.ssh.address import host_address
@@ -36,8 +36,8 @@ from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimit
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
 from executors.machine import host
-from executors.machine.gpu.grant import GpuGrant
-from executors.machine.preemption_notice import PreemptionNotice
+from executors.machine.gpu.grant import GpuAllowlist
+from executors.machine.preemption_notice import PreemptionNoticePoller
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.store import BlobStore
 from statemachine.commands import encode_command
@@ -58,7 +58,7 @@ RETRY_S = 5.0
 #: Time allowed for stopping a host's jobs, in addition to their grace period.
 STOP_MARGIN_S = 15.0
 #: Phases in which a job process is running or may still start.
-ACTIVE_PHASES = (Phase.PREPARING, Phase.RUNNING, Phase.STOPPING, Phase.WAITING)
+ACTIVE_PHASES = (LocalJobPhase.PREPARING, LocalJobPhase.RUNNING, LocalJobPhase.STOPPING, LocalJobPhase.WAITING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class SshOptions:
 
 
 @dataclass(slots=True)
-class GatewayHost:
+class ManagedSshHost:
     """An SSH host that this gateway manages. `agent` is None until the host is connected."""
 
     setting: Host
@@ -114,7 +114,7 @@ class Gateway:
         self._options = options
         self._keys = keys
         self._cluster_id = cluster_id
-        self.hosts: dict[str, GatewayHost] = {}
+        self.hosts: dict[str, ManagedSshHost] = {}
         self._poll_interval_s = look_s
 
     async def run(self) -> None:
@@ -124,21 +124,21 @@ class Gateway:
                 for warning in known_hosts.skipped_line_warnings(self._keys.known_hosts):
                     log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
-            limits = self._shared(disk)
+            limits = self._create_shared_limits(disk)
             try:
                 while True:
                     if self._cluster_id():
                         try:
-                            read_result = await self._replica.read(lambda state: state.hosts_of(self._node))
-                            await self._follow(read_result.value, limits)
+                            read_result = await self._replica.read(lambda state: state.hosts_of_gateway(self._node))
+                            await self._apply_host_settings(read_result.value, limits)
                             await self._replica.wait_for(read_result.index + 1, POLL_INTERVAL_S)
                         except ReplicaError as error:
                             log.info("event=hosts_wait error=%s", error)
                     await asyncio.sleep(MIN_POLL_INTERVAL_S)
             finally:
-                await self._end(list(self.hosts))
+                await self._stop_host_tasks(list(self.hosts))
 
-    def _shared(self, disk: Executor) -> SshLimits:
+    def _create_shared_limits(self, disk: Executor) -> SshLimits:
         return SshLimits(
             clock=host.HostClock(),
             disk=disk,
@@ -160,27 +160,27 @@ class Gateway:
         reachable_count = sum(entry.driver is not None and entry.driver.is_reachable() for entry in self.hosts.values())
         return {"hosts_spoken_for": len(self.hosts), "hosts_reached": reachable_count}
 
-    async def _follow(self, settings: dict[str, Host], limits: SshLimits) -> None:
+    async def _apply_host_settings(self, settings: dict[str, Host], limits: SshLimits) -> None:
         for name, entry in list(self.hosts.items()):
             setting = settings.get(name)
             if setting == entry.setting and not entry.task.done():
                 continue
             if setting is not None and not setting.enabled:
-                await self._release(name, entry)
-            await self._end([name])
+                await self._release_disabled_host(name, entry)
+            await self._stop_host_tasks([name])
         for name, setting in settings.items():
             if setting.enabled and name not in self.hosts:
-                self.hosts[name] = GatewayHost(
+                self.hosts[name] = ManagedSshHost(
                     setting, asyncio.create_task(self._serve(name, setting, limits), name=f"host {name}")
                 )
 
-    async def _end(self, names: list[str]) -> None:
+    async def _stop_host_tasks(self, names: list[str]) -> None:
         tasks = [self.hosts.pop(name).task for name in names]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _release(self, name: str, entry: GatewayHost) -> None:
+    async def _release_disabled_host(self, name: str, entry: ManagedSshHost) -> None:
         if entry.agent is None or not entry.agent.status().joined:
             return
         incarnation = entry.agent.status().incarnation
@@ -196,7 +196,7 @@ class Gateway:
         except ReplicaError as error:
             log.warning("event=host_release_failed host=%s error=%s", name, error)
 
-    async def _stop_jobs(self, entry: GatewayHost) -> bool:
+    async def _stop_jobs(self, entry: ManagedSshHost) -> bool:
         """Stop a host's agent and, if the host is reachable, its jobs. Return True if all jobs have stopped."""
         agent, driver = entry.agent, entry.driver
         if agent is None or driver is None:
@@ -242,7 +242,7 @@ class Gateway:
         data_dir = self._data_dir / "hosts" / name
         data_dir.mkdir(parents=True, exist_ok=True)
         entry = self.hosts[name]
-        driver = await SshDriver.open(name, self._target(name, setting), data_dir, limits)
+        driver = await SshDriver.open(name, self._build_ssh_target(name, setting), data_dir, limits)
         try:
             agent = self._agent(name, setting, data_dir, driver)
         except BaseException:
@@ -280,12 +280,12 @@ class Gateway:
                 cpu_slots=setting.slots,
                 labels=(SSH, *setting.labels),
                 reserve_cpus=0,
-                gpu_grant=GpuGrant(),
-                notice=PreemptionNotice(),
+                gpu_grant=GpuAllowlist(),
+                notice=PreemptionNoticePoller(),
             ),
         )
 
-    def _target(self, name: str, setting: Host) -> SshTarget:
+    def _build_ssh_target(self, name: str, setting: Host) -> SshTarget:
         """Return the connection parameters of a host. Raises HostUnreachable if its address is invalid."""
         try:
             address, port = host_address(setting)

@@ -61,7 +61,7 @@ class JobRecord:
     process: ProcessIdentity
     started_at_s: float
     stop_cause: str
-    reported: bool
+    mark_job_reported: bool
     #: Number of restarts of the job process, including a pending restart.
     restarts: int
     #: Time at which the pending restart is due, or 0 if no restart is pending.
@@ -80,7 +80,7 @@ class StateDb:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             # The database contains the environment variables of templates. SQLite gives its auxiliary files the same
             # mode.
-            process_control.private_file(path)
+            process_control.ensure_private_file(path)
             self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
             self._db.execute("pragma journal_mode=wal")
             self._db.execute("pragma synchronous=normal")
@@ -91,8 +91,8 @@ class StateDb:
                 if name not in existing_columns:
                     self._db.execute(f"alter table attempt add column {name} {definition}")
         except (sqlite3.Error, OSError) as error:
-            self._give_up("opened", error)
-        schema_version = self._meta("schema") or SCHEMA
+            self._raise_database_error("opened", error)
+        schema_version = self._read_meta_value("schema") or SCHEMA
         if schema_version != SCHEMA:
             self._db.close()
             raise StateDbError(
@@ -108,9 +108,9 @@ class StateDb:
     @property
     def index(self) -> int:
         """The highest Raft log index that the agent has acted on."""
-        return self._meta("index")
+        return self._read_meta_value("index")
 
-    def record_index(self, index: int) -> None:
+    def record_log_index(self, index: int) -> None:
         self._write(
             "insert into meta values ('index', ?) on conflict (name) do update set value = max(value, excluded.value)",
             index,
@@ -119,7 +119,7 @@ class StateDb:
     @property
     def cluster_id(self) -> str:
         """The ID of the cluster in which the node last ran, or empty if it has never run in a cluster."""
-        rows = self._read("select value from meta where name = 'cluster'")
+        rows = self._query_rows("select value from meta where name = 'cluster'")
         return str(rows[0][0]) if rows else ""
 
     def set_cluster(self, cluster_id: str) -> None:
@@ -130,7 +130,7 @@ class StateDb:
 
     def next_incarnation(self, wall_ms: int) -> int:
         """Return an incarnation number greater than all earlier ones, even if the wall clock has gone backwards."""
-        incarnation = max(self._meta("incarnation") + 1, wall_ms)
+        incarnation = max(self._read_meta_value("incarnation") + 1, wall_ms)
         self._write("insert or replace into meta values ('incarnation', ?)", incarnation)
         return incarnation
 
@@ -165,14 +165,14 @@ class StateDb:
         """Record why a job is being stopped, so that a later node process reports the same reason."""
         self._write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
 
-    def reported(self, job: str, fence: int) -> None:
+    def mark_job_reported(self, job: str, fence: int) -> None:
         self._write("update attempt set reported = 1 where job = ? and fence = ?", job, fence)
 
     def forget(self, job: str, fence: int) -> None:
         self._write("delete from attempt where job = ? and fence = ?", job, fence)
 
     def entries(self) -> list[JobRecord]:
-        rows = self._read(
+        rows = self._query_rows(
             "select job, fence, assignment, folder, boot_id, pid, ticks, started_at_s, stop_cause, reported, "
             "restarts, due_s, failure from attempt order by fence"
         )
@@ -183,25 +183,25 @@ class StateDb:
             for r in rows
         ]
 
-    def _meta(self, name: str) -> int:
-        rows = self._read("select value from meta where name = ?", name)
+    def _read_meta_value(self, name: str) -> int:
+        rows = self._query_rows("select value from meta where name = ?", name)
         return int(rows[0][0]) if rows else 0
 
-    def _read(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
+    def _query_rows(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
         with self._lock:
             try:
                 return self._db.execute(statement, values).fetchall()
             except sqlite3.Error as error:
-                self._give_up("read", error)
+                self._raise_database_error("read", error)
 
     def _write(self, statement: str, *values: object) -> None:
         with self._lock:
             try:
                 self._db.execute(statement, values)
             except sqlite3.Error as error:
-                self._give_up("written", error)
+                self._raise_database_error("written", error)
 
-    def _give_up(self, operation: str, error: sqlite3.Error | OSError) -> NoReturn:
+    def _raise_database_error(self, operation: str, error: sqlite3.Error | OSError) -> NoReturn:
         if is_corruption(error):
             raise StateDbError(
                 f"the state database {self._path} cannot be {operation}: {error}; "

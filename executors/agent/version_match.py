@@ -19,7 +19,7 @@ from random import Random
 import msgspec
 from msgspec import Struct
 
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.engines.protocol import BadMove, NoTurn, Turn
 from executors.storage.durable_files import write_atomically
 from statemachine.settings.templates import Template
@@ -37,11 +37,11 @@ class MatchError(Exception):
     """The match cannot continue. The message gives the reason."""
 
 
-class Stopped(Exception):  # noqa: N818 - an answer
+class MatchStopped(Exception):  # noqa: N818 - an answer
     """The match was asked to stop."""
 
 
-class Side(Struct, frozen=True):
+class MatchSide(Struct, frozen=True):
     """One side of a match: the engine template of a built code version, with its config and parameters."""
 
     program: Template
@@ -49,7 +49,7 @@ class Side(Struct, frozen=True):
     params: dict[str, str] = {}
 
 
-def seatings(players: int) -> list[str]:
+def seat_assignments(players: int) -> list[str]:
     """Return the seat assignments of a group: `ab` and `ba`, or with more players, each side in one seat against the
     rest.
     """
@@ -61,7 +61,7 @@ def seatings(players: int) -> list[str]:
     )
 
 
-def opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tuple[str, ...]:
+def random_unused_opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tuple[str, ...]:
     """Return a random opening that this match has not used yet. Raises NotPlayed if none can be found."""
     for attempt in range(3 * OPENING_TRIES):
         moves: list[str] = []
@@ -75,7 +75,7 @@ def opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tu
     raise MatchError(f"cannot find another unused opening (openings used: {len(used_openings)}); play fewer games")
 
 
-def play_out(ask: Ask, seats: str, moves: Sequence[str]) -> str:
+def play_game_to_end(ask: Ask, seats: str, moves: Sequence[str]) -> str:
     """Finish a game that starts with `moves`. Return the winner, `a` or `b`, or "" for a draw. Raises NotPlayed."""
     history, next_player = list(moves), len(moves) % len(seats)
     while len(history) < MAX_MOVES:
@@ -118,7 +118,7 @@ def build_match_result(groups: Sequence[Sequence[str]], seats: Sequence[str]) ->
     }
 
 
-def _ask(programs: Mapping[str, GameProgram], side: str, moves: Sequence[str]) -> Turn:
+def _ask(programs: Mapping[str, EngineProcess], side: str, moves: Sequence[str]) -> Turn:
     """Query one side's engine. An error names that side, so that the other side is not blamed."""
     try:
         return programs[side].turn(moves)
@@ -136,24 +136,24 @@ def main(arguments: Sequence[str], folder: Path) -> None:
     parser.add_argument("--groups", type=int, default=1)
     parser.add_argument("--seed", type=int, default=0)
     options = parser.parse_args(arguments)
-    sides = msgspec.json.decode(options.sides, type=tuple[Side, Side])
-    random, seats = Random(options.seed), seatings(options.players)
-    programs: dict[str, GameProgram] = {}
+    sides = msgspec.json.decode(options.sides, type=tuple[MatchSide, MatchSide])
+    random, seats = Random(options.seed), seat_assignments(options.players)
+    programs: dict[str, EngineProcess] = {}
     groups: list[list[str]] = []
     used_openings: set[tuple[str, ...]] = set()
     try:
         for name, side, model in zip("ab", sides, (options.a, options.b), strict=True):
             work_dir = folder / "players" / name
             try:
-                programs[name] = GameProgram(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
+                programs[name] = EngineProcess(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
             except NoTurn as error:
                 raise MatchError(f"player {name} cannot play: {error}") from error
         ask = partial(_ask, programs)
         while len(groups) < options.groups:
-            opening_moves = opening(ask, random, used_openings)
-            groups.append([play_out(ask, seating, opening_moves) for seating in seats])
+            opening_moves = random_unused_opening(ask, random, used_openings)
+            groups.append([play_game_to_end(ask, seating, opening_moves) for seating in seats])
             print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
-    except Stopped:
+    except MatchStopped:
         if not groups:
             raise MatchError(
                 "the match was stopped before its first group of games finished, so it has no result"
@@ -167,13 +167,13 @@ def main(arguments: Sequence[str], folder: Path) -> None:
     write_atomically(folder / "result.json", msgspec.json.encode({**build_match_result(groups, seats), **stopped}))
 
 
-def _stop(number: int, frame: object) -> None:
+def _on_stop_signal(number: int, frame: object) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    raise Stopped
+    raise MatchStopped
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, _stop)
+    signal.signal(signal.SIGTERM, _on_stop_signal)
     try:
         main(sys.argv[1:], Path(os.environ["RINGRIFT_JOB_DIR"]))
     except MatchError as error:

@@ -44,7 +44,7 @@ class Driver(Protocol):
         """Return the machine properties that stay constant while the agent runs. This call blocks."""
         ...
 
-    def disks(self) -> tuple[host.Disk, ...]:
+    def disks(self) -> tuple[host.DiskSpace, ...]:
         """Return the disks that jobs write to, starting with the disk of the driver's machine. This call blocks."""
         ...
 

@@ -18,7 +18,7 @@ from executors.process import shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
 from executors.results import collect
-from executors.threads import on_thread
+from executors.threads import run_in_thread_pool
 from statemachine.settings.templates import Template
 
 
@@ -38,18 +38,18 @@ class LocalDriver:
         return sys.maxsize
 
     def facts(self) -> host.HostFacts:
-        return host.facts(self._data_dir)
+        return host.read_host_facts(self._data_dir)
 
-    def disks(self) -> tuple[host.Disk, ...]:
+    def disks(self) -> tuple[host.DiskSpace, ...]:
         usage = shutil.disk_usage(self._data_dir)
-        return (host.Disk(usage.free, usage.total),)
+        return (host.DiskSpace(usage.free, usage.total),)
 
     def load(self) -> host.Load:
-        return host.load()
+        return host.measure_machine_load()
 
     async def claim(self, incarnation: int, held: Collection[Path]) -> None:
         """Make the job directories private to this user. No other agent shares this data directory."""
-        process_control.private_dir(self._data_dir / "jobs")
+        process_control.ensure_private_dir(self._data_dir / "jobs")
 
     def program_context(self, folder: JobDir) -> ProgramContext:
         return ProgramContext(folder.path, sys.executable, os.environ)
@@ -57,7 +57,7 @@ class LocalDriver:
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        populate_task = asyncio.ensure_future(on_thread(self._starts, folder.populate, files, template))
+        populate_task = asyncio.ensure_future(run_in_thread_pool(self._starts, folder.populate, files, template))
         try:
             await asyncio.shield(populate_task)
         except asyncio.CancelledError:
@@ -72,42 +72,42 @@ class LocalDriver:
             process_control.require_program(order.argv, order.cwd, order.env)
             return shim_client.start(folder, order, lease_ends_at_s, self.boot_id, secrets)
 
-        return await on_thread(self._starts, begin)
+        return await run_in_thread_pool(self._starts, begin)
 
     async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         if known.pid:
-            return known if process_control.alive(known, self.boot_id) else None
-        return await on_thread(self._disk, process_control.find_shim, folder, self.boot_id)
+            return known if process_control.is_process_alive(known, self.boot_id) else None
+        return await run_in_thread_pool(self._disk, process_control.find_shim, folder, self.boot_id)
 
     async def has_ended(self, folder: Path) -> bool:
-        return shim_client.exit_record(folder) is not None
+        return shim_client.read_exit_record(folder) is not None
 
     async def wait(self, folder: Path, process: ProcessIdentity) -> None:
         await shim_client.wait_for_end(process, self.boot_id)
 
     def stop(self, folder: Path, process: ProcessIdentity) -> None:
-        process_control.stop(process, self.boot_id)
+        process_control.request_graceful_stop(process, self.boot_id)
 
     def kill(self, folder: Path, process: ProcessIdentity) -> None:
-        process_control.kill(process, self.boot_id)
+        process_control.request_job_kill(process, self.boot_id)
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
         self._disk.submit(process_control.force_kill, process, folder, self.boot_id)
 
     def renew(self, folder: Path, ends_at_s: float) -> None:
-        shim_client.renew(folder, ends_at_s)
+        shim_client.renew_lease(folder, ends_at_s)
 
     async def end(self, folder: Path, process: ProcessIdentity) -> None:
-        await on_thread(self._disk, process_control.end, process, folder, self.boot_id)
+        await run_in_thread_pool(self._disk, process_control.kill_shim_and_job, process, folder, self.boot_id)
 
     async def end_leftovers(self, folder: Path) -> bool:
-        return await on_thread(self._disk, process_control.end_leftovers, folder, self.boot_id)
+        return await run_in_thread_pool(self._disk, process_control.kill_leftover_processes, folder, self.boot_id)
 
     async def collect(self, folder: Path, template: Template) -> None:
-        await on_thread(self._disk, collect.end_leftovers, folder, self.boot_id)
+        await run_in_thread_pool(self._disk, collect.kill_leftover_processes, folder, self.boot_id)
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
-        return await on_thread(self._disk, take_snapshot, folder.path, folder.work, previous)
+        return await run_in_thread_pool(self._disk, take_snapshot, folder.path, folder.work, previous)
 
     async def checkpoint(self, folder: JobDir) -> Path | None:
         return None
@@ -116,4 +116,4 @@ class LocalDriver:
         return collect.run_result_command(folder, template.result)
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
-        await on_thread(self._disk, folder.clear, checkpoint=checkpoint)
+        await run_in_thread_pool(self._disk, folder.clear, checkpoint=checkpoint)

@@ -38,15 +38,15 @@ SEARCH_SPACES: Mapping[str, tuple[Dimension, ...]] = {
 }
 
 
-class _Profile(Struct):
+class _WeightProfile(Struct):
     weights: dict[str, float]
 
 
-class _File(Struct):
-    profiles: dict[str, _Profile]
+class _WeightsFile(Struct):
+    profiles: dict[str, _WeightProfile]
 
 
-_decode = msgspec.json.Decoder(_File).decode
+_decode = msgspec.json.Decoder(_WeightsFile).decode
 
 
 def search_space(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
@@ -54,13 +54,13 @@ def search_space(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
     return next((space for suffix, space in SEARCH_SPACES.items() if any(text.endswith(suffix) for text in argv)), ())
 
 
-def encode(weights: Mapping[str, str]) -> str:
+def encode_weights(weights: Mapping[str, str]) -> str:
     """Encode weights, given as decimal strings, as JSON. Raises ValueError."""
-    profile = _Profile({name: float(value) for name, value in weights.items()})
-    return msgspec.json.encode(_File({PROFILE: profile})).decode()
+    profile = _WeightProfile({name: float(value) for name, value in weights.items()})
+    return msgspec.json.encode(_WeightsFile({PROFILE: profile})).decode()
 
 
-def decode(text: bytes | str) -> dict[str, float]:
+def decode_weights(text: bytes | str) -> dict[str, float]:
     """Decode JSON into a mapping from feature name to weight. Raises ValueError."""
     try:
         weights = _decode(text).profiles[PROFILE].weights

@@ -12,7 +12,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from executors.engines.heuristic_weights import PROFILE
-from executors.text.suggestions import known_names
+from executors.text.suggestions import known_names_hint
 
 #: `mixed` picks one of the other engines at random for each game, and `diverse` picks one for each seat.
 ENGINES = (
@@ -28,7 +28,7 @@ _ALIASES = {
 }
 
 
-class Program(Struct, frozen=True):
+class SelfplayProgram(Struct, frozen=True):
     """The engines that a self-play program supports.
 
     `engines` maps canonical names to the program's spelling. `words` lists additional values that the program accepts.
@@ -39,37 +39,37 @@ class Program(Struct, frozen=True):
     #: Arguments that pass heuristic weights, from the input `weights`, to the program.
     weights: tuple[str, ...] = ()
 
-    def word(self, engine: str) -> str | None:
+    def engine_name_in_program(self, engine: str) -> str | None:
         """Return the program's name for an engine, or None if the program does not support it."""
-        return engine if engine in self.words else self.engines.get(canonical_name(engine))
+        return engine if engine in self.words else self.engines.get(canonical_engine_name(engine))
 
 
-_GUMBEL = Program({"gumbel-mcts": "gumbel-mcts"})
+_GUMBEL = SelfplayProgram({"gumbel-mcts": "gumbel-mcts"})
 #: Known programs in order of preference, keyed by the suffix of the argument that identifies the program. Some scripts
 #: accept more engine names than are listed here, but fall back to the heuristic for them.
-PROGRAMS: Mapping[str, Program] = {
-    "executors.workloads.selfplay": Program(
+PROGRAMS: Mapping[str, SelfplayProgram] = {
+    "executors.workloads.selfplay": SelfplayProgram(
         {name: name for name in ("random", "heuristic", "policy-only", "gumbel-mcts", "mixed", "diverse")},
         weights=("--weights", "{weights}"),
     ),
-    "scripts/run_self_play_soak.py": Program(
+    "scripts/run_self_play_soak.py": SelfplayProgram(
         {name: f"{name}-only" for name in ("random", "heuristic", "maxn", "brs")},
         ("mixed", "descent-only", "minimax-only", "mcts-only", "nn-only", "best-vs-pool", "diverse-cpu"),
     ),
     "scripts/generate_gumbel_selfplay.py": _GUMBEL,
-    "adapters}/engine_selfplay.py": Program({name: name for name in ENGINES}),
-    "adapters}/policy_selfplay.py": Program({"policy-only": "policy-only"}),
+    "adapters}/engine_selfplay.py": SelfplayProgram({name: name for name in ENGINES}),
+    "adapters}/policy_selfplay.py": SelfplayProgram({"policy-only": "policy-only"}),
     "scripts/run_multigame_gumbel_selfplay.py": _GUMBEL,
-    "scripts/run_gpu_selfplay.py": Program(
+    "scripts/run_gpu_selfplay.py": SelfplayProgram(
         {"random": "random-only", "heuristic": "heuristic-only"},
         # Without --use-heuristic, the script only prefers moves near the center of the board.
         weights=("--weights-file", "{weights}", "--weights-profile", PROFILE, "--use-heuristic"),
     ),
-    "scripts/selfplay.py": Program({"heuristic": "heuristic-only"}),
+    "scripts/selfplay.py": SelfplayProgram({"heuristic": "heuristic-only"}),
 }
 
 
-def canonical_name(engine: str) -> str:
+def canonical_engine_name(engine: str) -> str:
     """Return the canonical name for any spelling of an engine. Unknown names are returned unchanged."""
     normalized = engine.strip().lower().replace("_", "-")
     name = _ALIASES.get(normalized, normalized)
@@ -77,7 +77,7 @@ def canonical_name(engine: str) -> str:
 
 
 @lru_cache(1024)
-def find_program(argv: tuple[str, ...]) -> Program | None:
+def find_program(argv: tuple[str, ...]) -> SelfplayProgram | None:
     """Return the known program that a command line runs, or None."""
     return next((program for suffix, program in PROGRAMS.items() if any(text.endswith(suffix) for text in argv)), None)
 
@@ -91,11 +91,11 @@ def unsupported_engine_error(
     support a given engine.
     """
     program = find_program(argv)
-    if program is None or not engine or program.word(engine) is not None:
+    if program is None or not engine or program.engine_name_in_program(engine) is not None:
         return ""
-    name = canonical_name(engine)
+    name = canonical_engine_name(engine)
     if name not in ENGINES:
-        return f"unknown engine {engine!r}{known_names(engine, ENGINES)}"
+        return f"unknown engine {engine!r}{known_names_hint(engine, ENGINES)}"
     alternatives = " or ".join(map(repr, players(name)))
     alternatives = (
         alternatives or f"the bundled template {ALL_ENGINES_TEMPLATE!r} (installed by ringrift-node workload adopt)"
@@ -105,7 +105,7 @@ def unsupported_engine_error(
     )
 
 
-def rank(program: Program) -> int:
+def program_preference_rank(program: SelfplayProgram) -> int:
     """Return a known program's preference rank. If several programs support an engine, the lowest rank is used."""
     return [*PROGRAMS.values()].index(program)
 
@@ -113,7 +113,7 @@ def rank(program: Program) -> int:
 def translate_engine_param(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
     """Return the parameters with the engine name translated to the program's spelling."""
     program = find_program(argv)
-    word = program.word(params["engine"]) if program is not None and "engine" in params else None
+    word = program.engine_name_in_program(params["engine"]) if program is not None and "engine" in params else None
     return params if word is None else {**params, "engine": word}
 
 
@@ -121,7 +121,7 @@ def effective_engine(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Return the canonical name of the engine that a program uses with these parameters, or "" if it is unknown."""
     program = find_program(argv)
     if "engine" in params:
-        return canonical_name(params["engine"])
+        return canonical_engine_name(params["engine"])
     return next(iter(program.engines)) if program is not None and len(program.engines) == 1 else ""
 
 

@@ -80,7 +80,7 @@ def read(output: bytes) -> tuple[Position, ...]:
     return tuple(positions)
 
 
-def result(last: Position) -> str:
+def describe_game_result(last: Position) -> str:
     """Describe the game result based on the value of the final position. Return "" if the result is unknown."""
     if last.move or not last.value:
         return ""
@@ -91,7 +91,7 @@ def result(last: Position) -> str:
     return "a draw" if len(winners) == len(last.value) else f"players {' and '.join(winners)} drew"
 
 
-def as_text(position: Position) -> list[str]:
+def render_board_text(position: Position) -> list[str]:
     """Render the board as text lines, with the move in brackets. Hexagonal columns are offset by half a cell."""
     if position.grid == "text":
         return list(position.board)
@@ -107,10 +107,10 @@ def as_text(position: Position) -> list[str]:
                 content = f"{cell}{labels.get((row, column), '')}".center(width)
                 line = step * row + (column if step == 2 else 0)
                 lines[line][column] = f"[{content}]" if (row, column) in move else f" {content} "
-    return _trimmed(["".join(line).rstrip() for line in lines])
+    return _trim_and_dedent(["".join(line).rstrip() for line in lines])
 
 
-def _trimmed(lines: Sequence[str]) -> list[str]:
+def _trim_and_dedent(lines: Sequence[str]) -> list[str]:
     """Remove leading and trailing blank lines, and the common indentation."""
     non_blank = [index for index, line in enumerate(lines) if line]
     content_lines = lines[non_blank[0] : non_blank[-1] + 1] if non_blank else []

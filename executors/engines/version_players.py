@@ -6,7 +6,7 @@ version. This module can be imported without numpy.
 
 from __future__ import annotations
 
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
@@ -19,18 +19,18 @@ TEMPLATE = "version-match"
 GROUPS = 5
 
 
-def player(model: str, version: str) -> str:
+def versioned_player_name(model: str, version: str) -> str:
     """Return the player name for a model that is run by the code version with the given digest."""
     return f"{model}@{ENGINE}{version[:DIGEST_PREFIX_LENGTH]}"
 
 
 def version_prefix(participant: str) -> str:
     """Return the digest prefix of a participant's code version, or "" if it does not specify a version."""
-    engine = participant.partition("@")[2] if model_of(participant) else ""
+    engine = participant.partition("@")[2] if participant_model_digest(participant) else ""
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""
 
 
-def template() -> Template:
+def version_match_template() -> Template:
     """Return the job template for matches between code versions. The node that runs the job fills in `sides`."""
     arguments = ("--sides", "{sides}", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--seed", "{seed}")
     return Template(

@@ -27,11 +27,11 @@ MAX_JSON_BYTES = 1024 * 1024
 MAX_HEADER_BYTES = 64 * 1024
 
 
-class Uncountable(Exception):  # noqa: N818
+class RecordCountError(Exception):
     """A file is incomplete, or does not have the format that its output rule specifies."""
 
 
-def count(path: Path, method: str) -> int:
+def count_records(path: Path, method: str) -> int:
     """Count the records in a file with one of the methods in the module docstring. Raises Uncountable and OSError."""
     kind, _, argument = method.partition(":")
     match kind:
@@ -40,10 +40,10 @@ def count(path: Path, method: str) -> int:
         case "rows":
             return count_rows(path, argument)
         case "npz":
-            return count_axis(path, argument)
+            return first_axis_length(path, argument)
         case "json":
-            return read_number(path, argument)
-    raise Uncountable(f"unknown count method {method!r}")
+            return read_json_count(path, argument)
+    raise RecordCountError(f"unknown count method {method!r}")
 
 
 def count_lines(path: Path) -> int:
@@ -83,27 +83,27 @@ def count_rows(path: Path, spec: str) -> int:
             query = f"SELECT count(*) FROM {quote_identifier(table)}{where_clause}"  # noqa: S608 - names are quoted
             (row_count,) = database.execute(query, (value,) if column else ()).fetchone()
     except sqlite3.Error as error:
-        raise Uncountable(f"SQLite error: {error}") from error
+        raise RecordCountError(f"SQLite error: {error}") from error
     return int(row_count)
 
 
-def count_axis(path: Path, array: str) -> int:
+def first_axis_length(path: Path, array: str) -> int:
     """Return the length of an array's first axis, after verifying the archive's checksums."""
     try:
         with zipfile.ZipFile(path) as archive:
             if (corrupt_member := archive.testzip()) is not None:
-                raise Uncountable(f"the archive member {corrupt_member} is corrupt")
+                raise RecordCountError(f"the archive member {corrupt_member} is corrupt")
             with archive.open(f"{array}.npy") as member:
-                shape = _shape(member.read(MAX_HEADER_BYTES))
+                shape = _parse_npy_shape(member.read(MAX_HEADER_BYTES))
     except KeyError as error:
-        raise Uncountable(f"the archive has no array {array!r}") from error
+        raise RecordCountError(f"the archive has no array {array!r}") from error
     # NotImplementedError means an unknown compression method. SyntaxError means that the header is not a literal.
     except (zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, ValueError, SyntaxError) as error:
-        raise Uncountable(f"invalid NPZ file: {error}") from error
+        raise RecordCountError(f"invalid NPZ file: {error}") from error
     return shape[0] if shape else 1
 
 
-def _shape(head: bytes) -> tuple[int, ...]:
+def _parse_npy_shape(head: bytes) -> tuple[int, ...]:
     """Parse the shape from an NPY header, which consists of magic bytes, version, length and a Python dict literal."""
     if head[:6] != b"\x93NUMPY" or len(head) < 8:
         raise ValueError("the array does not start with NumPy's magic bytes")
@@ -119,36 +119,36 @@ def _shape(head: bytes) -> tuple[int, ...]:
     return shape
 
 
-def read_number(path: Path, key: str) -> int:
+def read_json_count(path: Path, key: str) -> int:
     """Return the non-negative integer stored under `key` in a JSON file."""
     with path.open("rb") as file:
         raw = file.read(MAX_JSON_BYTES + 1)
     if len(raw) > MAX_JSON_BYTES:
-        raise Uncountable(f"the JSON file exceeds the limit of {MAX_JSON_BYTES} bytes")
+        raise RecordCountError(f"the JSON file exceeds the limit of {MAX_JSON_BYTES} bytes")
     try:
         numbers = {
             key_path: n
-            for key_path, n in _numbers(json.loads(raw), "")
+            for key_path, n in _nested_integers(json.loads(raw), "")
             if key_path == key or key_path.endswith(f".{key}")
         }
     except ValueError as error:
-        raise Uncountable(f"invalid JSON: {error}") from error
+        raise RecordCountError(f"invalid JSON: {error}") from error
     except RecursionError:
-        raise Uncountable("the JSON is nested too deeply") from None
+        raise RecordCountError("the JSON is nested too deeply") from None
     depth = min((key_path.count(".") for key_path in numbers), default=0)
     shallowest = [key_path for key_path in numbers if key_path.count(".") == depth]
     if not shallowest:
-        raise Uncountable(f"the JSON has no non-negative integer under {key!r}")
+        raise RecordCountError(f"the JSON has no non-negative integer under {key!r}")
     if len(shallowest) > 1 and key not in numbers:
-        raise Uncountable(f"the key {key!r} is ambiguous; specify one of: {', '.join(shallowest[:5])}")
+        raise RecordCountError(f"the key {key!r} is ambiguous; specify one of: {', '.join(shallowest[:5])}")
     return numbers[key if key in numbers else shallowest[0]]
 
 
-def _numbers(value: object, key_path: str) -> Iterator[tuple[str, int]]:
+def _nested_integers(value: object, key_path: str) -> Iterator[tuple[str, int]]:
     """Yield (dotted path, value) for each non-negative integer in nested JSON objects."""
     if isinstance(value, dict):
         for name, inner in value.items():
-            yield from _numbers(inner, f"{key_path}.{name}" if key_path else name)
+            yield from _nested_integers(inner, f"{key_path}.{name}" if key_path else name)
     elif isinstance(value, float) and value.is_integer() and value >= 0:
         yield key_path, int(value)
     elif isinstance(value, int) and not isinstance(value, bool) and value >= 0:

@@ -42,7 +42,7 @@ def game_digests(path: Path, moves_location: str) -> Iterator[bytes]:
                     game = json.loads(line)
                 except RecursionError:
                     raise ValueError(_TOO_DEEP) from None
-                yield digest(game[moves_location])
+                yield digest_moves(game[moves_location])
 
 
 def database_game_digests(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
@@ -53,9 +53,9 @@ def database_game_digests(database: sqlite3.Connection, moves_location: str, gam
     for _, moves in groupby(rows, key=lambda row: row[0]):
         texts = [text for _, text in moves]
         try:
-            game_digest = digest([_parse_json_or_keep(text) for text in texts])
+            game_digest = digest_moves([_parse_json_or_keep(text) for text in texts])
         except ValueError:
-            game_digest = digest(texts)  # Hash the raw text, as for moves that are not JSON.
+            game_digest = digest_moves(texts)  # Hash the raw text, as for moves that are not JSON.
         yield game_digest
 
 
@@ -71,7 +71,7 @@ def _parse_json_or_keep(text: Any) -> Any:
         return text
 
 
-def digest(moves: Any) -> bytes:
+def digest_moves(moves: Any) -> bytes:
     """Return a digest of a game's moves. Raises ValueError if they are nested too deeply."""
     try:
         return hashlib.blake2b(

@@ -41,11 +41,11 @@ HEAD_BYTES = 4096
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
 
 
-class NoGames(Exception):  # noqa: N818 - an answer
+class GameImportError(Exception):
     """A file cannot be imported. The message gives the reason and has no final period."""
 
 
-class UnknownFormat(NoGames):
+class UnknownFormatError(GameImportError):
     """No rule specifies how to count the games in the file."""
 
 
@@ -71,16 +71,16 @@ def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes],
         with path.open("rb") as file:
             head = file.read(HEAD_BYTES)
         if not head.strip():
-            raise NoGames("the file is empty")
+            raise GameImportError("the file is empty")
         kind = _detect_format(head)
-        rule = _rule(path, kind, rules)
+        rule = _select_output_rule(path, kind, rules)
         if kind == "rows":
             return _read_database(path, config, rule, seen, folder, logged=head[18] == 2)
         if kind == "lines" and (rule is None or rule.count == "lines"):
-            return _read_jsonl(path, config, rule, seen, folder / path.name, text_files.encoding_of(head))
+            return _read_jsonl(path, config, rule, seen, folder / path.name, text_files.detect_encoding(head))
         if rule is not None:
-            return GameFile(path, file_counts.count(path, rule.count), {})
-        if kind == "npz" and (shard_info := shard(path)):
+            return GameFile(path, file_counts.count_records(path, rule.count), {})
+        if kind == "npz" and (shard_info := inspect_npz_shard(path)):
             shard_config, games = shard_info
             return GameFile(
                 path,
@@ -88,10 +88,10 @@ def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes],
                 {} if shard_config == config else {SKIP_OTHER_CONFIG: games},
             )
     except (OSError, UnicodeError) as error:
-        raise NoGames(getattr(error, "strerror", None) or str(error)) from error
-    except (file_counts.Uncountable, sqlite3.Error) as error:
-        raise NoGames(f"cannot count the games: {error}") from error
-    raise UnknownFormat("no output rule specifies how to count the games in this file")
+        raise GameImportError(getattr(error, "strerror", None) or str(error)) from error
+    except (file_counts.RecordCountError, sqlite3.Error) as error:
+        raise GameImportError(f"cannot count the games: {error}") from error
+    raise UnknownFormatError("no output rule specifies how to count the games in this file")
 
 
 def _detect_format(head: bytes) -> str:
@@ -100,10 +100,10 @@ def _detect_format(head: bytes) -> str:
         return "rows"
     if head.startswith(b"PK"):
         return "npz"
-    return "" if b"\0" in head and text_files.encoding_of(head) == "utf-8" else "lines"
+    return "" if b"\0" in head and text_files.detect_encoding(head) == "utf-8" else "lines"
 
 
-def _rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> OutputRule | None:
+def _select_output_rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> OutputRule | None:
     """Return the output rule for a file, preferring a rule that matches both its format and its name."""
 
     def fit(rule: OutputRule) -> tuple[bool, bool]:
@@ -163,7 +163,7 @@ def _skip_reason(
     if not game.get(moves_key):
         return SKIP_NO_MOVES
     try:
-        moves = duplicates.digest(game[moves_key])
+        moves = duplicates.digest_moves(game[moves_key])
     except ValueError:
         return SKIP_UNREADABLE
     if moves in seen:
@@ -185,7 +185,9 @@ def _read_database(
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         table, _, condition = (rule.count.removeprefix("rows:") if rule else "games").partition(":")
         if table not in tables:
-            raise NoGames(f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})")
+            raise GameImportError(
+                f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})"
+            )
         columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quote_identifier(table)})")}
         conditions = [_sql_equals(column, value) for column, _, value in [condition.partition("=")] if column]
         conditions += [_sql_equals(name, value) for name, value in _expected_fields(config).items() if name in columns]
@@ -212,7 +214,7 @@ def _sql_equals(column: str, value: str) -> str:
     return f"CAST({quote_identifier(column)} AS TEXT) = '{text}' COLLATE NOCASE"
 
 
-def shard(path: Path) -> tuple[str, int] | None:
+def inspect_npz_shard(path: Path) -> tuple[str, int] | None:
     """Return the config and game count of a built-in workload's NPZ shard, or None for any other archive."""
     try:
         with zipfile.ZipFile(path) as archive:

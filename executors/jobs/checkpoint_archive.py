@@ -44,7 +44,7 @@ def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) 
 
     Raises OSError, and BadCheckpoint if the checkpoint is too large.
     """
-    members = list(_members(directory.resolve(), links))
+    members = list(_tar_headers(directory.resolve(), links))
     if len(members) > MAX_FILES:
         raise BadCheckpoint(f"the checkpoint has {len(members)} files, but the limit is {MAX_FILES}")
     size_bytes = sum(member.size for member in members)
@@ -62,7 +62,7 @@ def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) 
     return True
 
 
-def _members(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
+def _tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
     """Yield a tar header for each entry of a directory. The directory's path must already be resolved."""
     first_names: dict[tuple[int, int], str] = {}
     for path in entries(directory):
@@ -156,7 +156,7 @@ def newest_file(directory: Path) -> Path | None:
     return max(files, key=lambda path: path.stat().st_mtime_ns, default=None)
 
 
-def truncated_file(directory: Path) -> Path | None:
+def find_truncated_file(directory: Path) -> Path | None:
     """Return the newest file if it is a truncated ZIP archive, as left by an interrupted `torch.save` or `savez`.
 
     Older files are ignored, because the job has saved again since then. Raises OSError.
@@ -168,15 +168,15 @@ def truncated_file(directory: Path) -> Path | None:
         return path if file.read(len(ZIP_MAGIC)) == ZIP_MAGIC and not zipfile.is_zipfile(file) else None
 
 
-def continues_from(directory: Path, digest: str) -> bool:
+def is_directory_up_to_date(directory: Path, digest: str) -> bool:
     """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
-        return (directory / SAVED_DIGEST_FILE).read_text() == digest and truncated_file(directory) is None
+        return (directory / SAVED_DIGEST_FILE).read_text() == digest and find_truncated_file(directory) is None
     except OSError:
         return False
 
 
-def delete_old(checkpoints: Path, used: Collection[str], max_age_s: float) -> list[Path]:
+def delete_old_checkpoints(checkpoints: Path, used: Collection[str], max_age_s: float) -> list[Path]:
     """Delete the checkpoint directories that are not in `used` and have not been modified for `max_age_s`."""
     now, deleted = time.time(), []
     for directory in checkpoints.iterdir() if checkpoints.is_dir() else ():

@@ -45,7 +45,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
     """Archive a job's checkpoint as `SNAPSHOT`, unless it is empty or its fingerprint is `previous`. Blocks."""
     directory, target = (job_dir / "checkpoint").resolve(), job_dir / SNAPSHOT
     try:
-        before = fingerprint(directory)
+        before = directory_fingerprint(directory)
         if before in ("", previous):
             return CheckpointSnapshot(before)
         time.sleep(QUIET_PERIOD_S)
@@ -67,7 +67,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
     return CheckpointSnapshot(before, size_bytes)
 
 
-def fingerprint(directory: Path) -> str:
+def directory_fingerprint(directory: Path) -> str:
     """Hash the names, sizes and timestamps of a directory's files. Return "" if it has no files. Raises OSError."""
     states = []
     for path in checkpoint_archive.entries(directory):
@@ -77,7 +77,7 @@ def fingerprint(directory: Path) -> str:
 
 
 def _require_unchanged(directory: Path, before: str) -> None:
-    if fingerprint(directory) != before:
+    if directory_fingerprint(directory) != before:
         raise BadCheckpoint(CHANGED_MESSAGE)
 
 
@@ -89,7 +89,7 @@ def _require_complete(directory: Path) -> None:
     for path in _open_for_writing(directory):
         if not path.name.endswith(LOG_SUFFIXES) and "tfevents" not in path.name:
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
-    truncated = checkpoint_archive.truncated_file(directory)
+    truncated = checkpoint_archive.find_truncated_file(directory)
     if truncated is not None:
         raise BadCheckpoint(f"{truncated.relative_to(directory)} is truncated")
 

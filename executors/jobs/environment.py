@@ -17,7 +17,7 @@ THREAD_LIMIT_VARIABLES = (
 )
 
 
-def private_dirs(job_dir: Path) -> dict[str, str]:
+def private_directory_variables(job_dir: Path) -> dict[str, str]:
     """Return the variables that point to the job's private home, temporary and XDG directories."""
     home = job_dir / "home"
     return {
@@ -38,7 +38,7 @@ def job_environment(
     env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
     env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
     if private:
-        env |= private_dirs(job_dir)
+        env |= private_directory_variables(job_dir)
     env |= variables
     env |= {
         "RINGRIFT_JOB_DIR": str(job_dir),

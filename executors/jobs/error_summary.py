@@ -32,10 +32,10 @@ def summarize(exit_description: str, output: str) -> str:
     headline = f"{exit_description}: {(find_error_line(lines) or lines[-1].strip())[:MAX_LINE_CHARS]}"
     if len(lines) == 1 and len(lines[0]) <= MAX_LINE_CHARS:
         return headline
-    return headline + "\n" + _tail("\n".join(lines), MAX_CHARS - len(headline) - 1)
+    return headline + "\n" + _text_tail("\n".join(lines), MAX_CHARS - len(headline) - 1)
 
 
-def combine(stderr: str, stdout: str) -> str:
+def combine_stderr_and_stdout(stderr: str, stdout: str) -> str:
     """Return stderr, combined with the last lines of stdout if stderr contains no error line."""
     if not stdout.strip() or find_error_line(stderr.splitlines()):
         return stderr
@@ -59,7 +59,7 @@ def find_error_line(lines: list[str]) -> str:
     return next(errors, "").strip(" |")  # Lines of an exception group start with "|".
 
 
-def _tail(text: str, max_chars: int) -> str:
+def _text_tail(text: str, max_chars: int) -> str:
     """Return the end of a text within the length limit, starting at a line boundary if possible."""
     if len(text) <= max_chars:
         return text

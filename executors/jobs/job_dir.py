@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 #: Only the last this many bytes of new progress output are read. Totals are cumulative, so the last line is enough.
 PROGRESS_WINDOW_BYTES = 64 * 1024
 
-_decode_progress = lenient_json.decoder(Progress)
+_decode_progress = lenient_json.create_lenient_decoder(Progress)
 #: Fallback progress counter for a job whose progress lines are invalid. It grows with the file, so the job is not
 #: considered hung.
 PROGRESS_BYTES = "progress_bytes"
@@ -91,7 +91,7 @@ def _invalid_progress_message(line: bytes, problem: str) -> str:
     return f'invalid line {excerpt} in progress.jsonl: {problem}; expected lines like {{"counts": {{"games": 12}}}}'
 
 
-def file_name(key: str) -> str:
+def id_to_file_name(key: str) -> str:
     """Encode an ID as a single path component. For example, `/` becomes `%2F`."""
     return quote(key, safe=":@+")
 
@@ -101,7 +101,7 @@ class JobDir:
 
     def __init__(self, data_dir: Path, job: str, fence: int, work: str = "", restarts: int = 0) -> None:
         """Compute the paths. `work` is the work item ID, and `restarts` is the number of earlier runs of the job."""
-        self.path = data_dir / "jobs" / f"{file_name(job)}-{fence}{f'.{restarts}' if restarts else ''}"
+        self.path = data_dir / "jobs" / f"{id_to_file_name(job)}-{fence}{f'.{restarts}' if restarts else ''}"
         self._checkpoints = data_dir / "checkpoints"
         self.work = work
         self._progress_offset = 0
@@ -113,7 +113,7 @@ class JobDir:
 
     def prepare(
         self, assignment: Assignment, names: Collection[str], template: Template, program: ProgramContext
-    ) -> templates.Paths:
+    ) -> templates.JobPaths:
         """Create the directory and write the files that describe the work item. `names` are the input names.
 
         Raises OSError, and BadInputName if a name would point outside `inputs/`.
@@ -122,12 +122,12 @@ class JobDir:
         inputs = {name: program.folder / "inputs" / check_input_name(name) for name in names}
         if self.path.exists():
             remove_tree(self.path)  # Left by an earlier node process that crashed during this step.
-        process_control.private_dir(self.path.parent)
-        process_control.private_dir(self.path)
+        process_control.ensure_private_dir(self.path.parent)
+        process_control.ensure_private_dir(self.path)
         lists: dict[str, Path] = {}
-        for prefix in templates.list_prefixes(template):
+        for prefix in templates.input_list_prefixes(template):
             paths = sorted(str(p) for n, p in inputs.items() if n.startswith(prefix))
-            name = templates.list_file(prefix)
+            name = templates.input_list_file_name(prefix)
             (self.path / name).write_text("".join(f"{p}\n" for p in paths))
             lists[prefix] = program.folder / name
         spec = {
@@ -141,15 +141,15 @@ class JobDir:
             "cpu_slots": job.needs.cpu_slots,
         }
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
-        return templates.Paths(program.folder, program.python, inputs, lists)
+        return templates.JobPaths(program.folder, program.python, inputs, lists)
 
     def populate(self, files: Mapping[str, Path], template: Template) -> None:
         """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.
 
         Raises NotInstalled and OSError.
         """
-        private = environment.private_dirs(self.path).values() if template.private else ()
-        checkpoint = self._checkpoints / file_name(self.work)
+        private = environment.private_directory_variables(self.path).values() if template.private else ()
+        checkpoint = self._checkpoints / id_to_file_name(self.work)
         self.commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
         )
@@ -177,7 +177,7 @@ class JobDir:
         Totals are read from progress.jsonl, or from `source` as a fallback. If the file has no valid line and there is
         no `source`, the file's length is reported as the progress, and the problem is written to the job's stderr.log.
         """
-        lines, problem = self._new_lines(), ""
+        lines, problem = self._read_new_progress_lines(), ""
         for line in reversed(lines):
             try:
                 totals = _decode_progress(line)
@@ -198,7 +198,7 @@ class JobDir:
         self._report_progress_problem(problem)
         return totals
 
-    def _new_lines(self) -> list[bytes]:
+    def _read_new_progress_lines(self) -> list[bytes]:
         """Return the complete lines added to progress.jsonl since the last call, up to `PROGRESS_WINDOW_BYTES`."""
         try:
             with (self.path / "progress.jsonl").open("rb") as file:
@@ -250,25 +250,27 @@ class JobDir:
         for name in ("inputs", "tree", "home", "tmp"):
             remove_tree(self.path / name)
         if checkpoint:
-            remove_tree(self._checkpoints / file_name(checkpoint))
+            remove_tree(self._checkpoints / id_to_file_name(checkpoint))
 
 
-def sweep_checkpoints(data_dir: Path, works: Collection[str], max_age_s: float) -> list[Path]:
+def delete_stale_checkpoints(data_dir: Path, works: Collection[str], max_age_s: float) -> list[Path]:
     """Delete checkpoint directories not modified for `max_age_s`, except those of the running items in `works`."""
-    return checkpoint_archive.delete_old(data_dir / "checkpoints", {file_name(work) for work in works}, max_age_s)
+    return checkpoint_archive.delete_old_checkpoints(
+        data_dir / "checkpoints", {id_to_file_name(work) for work in works}, max_age_s
+    )
 
 
-class Checkpoint:
+class CheckpointDirectory:
     """A work item's checkpoint directory on this node. All methods block on disk I/O."""
 
     def __init__(self, data_dir: Path, work: str, blobs: BlobStore) -> None:
-        self.path = data_dir / "checkpoints" / file_name(work)
+        self.path = data_dir / "checkpoints" / id_to_file_name(work)
         self._work = work
         self._blobs = blobs
 
     def is_based_on(self, digest: str) -> bool:
         """Return whether the directory is based on the archive `digest` and is at least as new."""
-        return checkpoint_archive.continues_from(self.path, digest)
+        return checkpoint_archive.is_directory_up_to_date(self.path, digest)
 
     def saved(self, digest: str) -> None:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""

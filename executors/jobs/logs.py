@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Literal
 
 from executors.jobs import error_summary
-from executors.jobs.job_dir import file_name
+from executors.jobs.job_dir import id_to_file_name
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
 
@@ -27,11 +27,11 @@ CHUNK_BYTES = 64 * 1024
 REPEAT_BYTES = 64 * 1024
 
 
-class NoLogs(Exception):  # noqa: N818
+class JobLogsNotFound(Exception):  # noqa: N818
     """This node has no logs for the job, because the job ran on another node or its logs have expired."""
 
 
-class Logs:
+class JobLogReader:
     """Job logs under `<data>/jobs` and those mirrored from SSH hosts. Each call reads at most MAX_TAIL_BYTES."""
 
     def __init__(self, data_dir: Path) -> None:
@@ -42,7 +42,7 @@ class Logs:
 
     def folder(self, job: str) -> Path:
         """Return the job's latest directory, by fencing token and then restart number. Raises NoLogs."""
-        prefix = file_name(job) + "-"
+        prefix = id_to_file_name(job) + "-"
         candidates: list[tuple[int, int, Path]] = []
         for jobs in (self._jobs, *self._hosts.glob("*/jobs")):
             for entry in jobs.iterdir() if jobs.is_dir() else ():
@@ -50,7 +50,7 @@ class Logs:
                 if entry.name.startswith(prefix) and fence.isdecimal() and (restarts or "0").isdecimal():
                     candidates.append((int(fence), int(restarts or 0), entry))
         if not candidates:
-            raise NoLogs(f"this node has no logs for job {job!r}; query the node that ran the job")
+            raise JobLogsNotFound(f"this node has no logs for job {job!r}; query the node that ran the job")
         return max(candidates)[2]
 
     def tail(self, job: str, stream: Stream = "stdout", lines: int = 100) -> str:
@@ -73,7 +73,7 @@ class Logs:
             ended = (folder / "exit.json").exists()  # Check before reading, so that no final output is missed.
             if path.exists() and path.stat().st_size < position:
                 position = 0  # The shim rotated the log.
-            while chunk := _read(path, position):
+            while chunk := _read_log_chunk(path, position):
                 position += len(chunk)
                 yield chunk
             if ended or not folder.exists():
@@ -110,7 +110,7 @@ def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAI
     for path in (folder / f"{stream}.log", folder / f"{stream}.log.1"):
         if data.count(b"\n") > lines or len(data) >= max_bytes:
             break
-        data = _read(path, -(max_bytes - len(data)), max_bytes - len(data)) + data
+        data = _read_log_chunk(path, -(max_bytes - len(data)), max_bytes - len(data)) + data
     text = data.decode("utf-8", "replace")
     # Split only on \n, so that a progress bar that is redrawn with \r counts as one line.
     return "\n".join(text.split("\n")[-(lines + text.endswith("\n")) :]) if lines > 0 else ""
@@ -118,16 +118,18 @@ def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAI
 
 def last_output(folder: Path, lines: int) -> str:
     """Return the last lines of stderr, combined with those of stdout if stderr contains no error line."""
-    return error_summary.combine(last_lines(folder, "stderr", lines), last_lines(folder, "stdout", lines))
+    return error_summary.combine_stderr_and_stdout(
+        last_lines(folder, "stderr", lines), last_lines(folder, "stdout", lines)
+    )
 
 
 def last_lines(folder: Path, stream: Stream, lines: int) -> str:
     """Return the last lines of a log without color codes, keeping only the final state of redrawn lines."""
-    text = terminal.visible(tail_file(folder, stream, lines, MAX_LAST_BYTES))
+    text = terminal.strip_escape_codes(tail_file(folder, stream, lines, MAX_LAST_BYTES))
     return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
 
 
-def _read(path: Path, offset: int, max_bytes: int = CHUNK_BYTES) -> bytes:
+def _read_log_chunk(path: Path, offset: int, max_bytes: int = CHUNK_BYTES) -> bytes:
     """Read a chunk at an offset, which counts from the end if negative. Return empty bytes if the file is missing."""
     try:
         with path.open("rb") as file:

@@ -38,11 +38,11 @@ def slow_pattern_errors(template: Template) -> list[str]:
         f"{field} {text!r} backtracks for too long on a long line; replace .* and nested repetitions with a more "
         "specific expression, such as [^0-9]*"
         for field, text in patterns
-        if text and _is_slow(text)
+        if text and _is_slow_pattern(text)
     ]
 
 
-def _is_slow(pattern: str) -> bool:
+def _is_slow_pattern(pattern: str) -> bool:
     compiled = regex.compile(pattern)
     words = list(dict.fromkeys(_WORD.findall(pattern)))[:MAX_WORDS]
     try:
@@ -64,14 +64,14 @@ def last_match(pattern: regex.Pattern[str], lines: Sequence[str], within_s: floa
     """Return the match in the last matching line. Search backwards for at most `within_s` seconds."""
     deadline_s = time.monotonic() + within_s
     for line in reversed(lines):
-        if match := search(pattern, line):
+        if match := search_line_with_timeout(pattern, line):
             return match
         if time.monotonic() > deadline_s:
             break
     return None
 
 
-def search(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
+def search_line_with_timeout(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
     """Search the start of a line. Return None if there is no match or the search times out."""
     try:
         return pattern.search(line[:MAX_LINE_CHARS], timeout=LINE_TIMEOUT_S)
@@ -79,7 +79,7 @@ def search(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
         return None
 
 
-def matches(pattern: str, text: str) -> bool:
+def any_line_matches(pattern: str, text: str) -> bool:
     """Return whether any line of the text matches the pattern."""
     compiled = regex.compile(pattern)
-    return any(search(compiled, line) for line in text.splitlines())
+    return any(search_line_with_timeout(compiled, line) for line in text.splitlines())

@@ -24,7 +24,7 @@ class BuildFailed(Exception):  # noqa: N818
     """A build command failed. The message contains the command and the end of its output."""
 
 
-def build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str, str]) -> None:
+def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str, str]) -> None:
     """Run the shell commands in order in `folder`, and append their output to `log`. This call blocks.
 
     Raises BuildFailed and OSError.
@@ -53,7 +53,7 @@ def _environment_dir(python: str) -> str:
     return str(PurePosixPath(python).parent.parent)
 
 
-def in_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
+def template_in_built_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
     """Return a copy of the template that runs in the built source tree of a code version."""
     from msgspec.structs import replace  # Imported lazily, because the build process does not need it.
 
@@ -65,7 +65,7 @@ def in_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
 
-def _compile(tree: Path, python: str) -> None:
+def _precompile_bytecode(tree: Path, python: str) -> None:
     """Precompile Python bytecode in the tree. It is copied with the sources, so jobs start faster."""
     exclude_args = ["-x", rf"^\./{re.escape(_environment_dir(python))}/"] if python else []
     command = [str(tree / python) if python else sys.executable, "-m", "compileall", "-q", *exclude_args, "."]
@@ -75,8 +75,8 @@ def _compile(tree: Path, python: str) -> None:
 if __name__ == "__main__":
     _tree, _python, *_commands = sys.argv[1:]
     try:
-        build(Path(_tree), _commands, Path("stdout.log"), os.environ)
+        run_build_commands(Path(_tree), _commands, Path("stdout.log"), os.environ)
         if not _python or os.access(Path(_tree, _python), os.X_OK):
-            _compile(Path(_tree), _python)
+            _precompile_bytecode(Path(_tree), _python)
     except (BuildFailed, OSError) as error:
         sys.exit(str(error))

@@ -16,7 +16,7 @@ T = TypeVar("T", bound=Struct)
 CHUNK_CHARS = 4_000
 
 
-class Question(Struct, frozen=True):
+class CandidatesRequest(Struct, frozen=True):
     """A request for the candidates of a search generation, given the objective values of the previous generation."""
 
     search: StartSearch
@@ -26,14 +26,14 @@ class Question(Struct, frozen=True):
     values: tuple[str, ...] = ()
 
 
-class Candidates(Struct, frozen=True):
+class CandidatesResponse(Struct, frozen=True):
     candidates: tuple[tuple[str, ...], ...]
     optimizer: str
     #: True if the optimizer expects no further improvement.
     over: bool = False
 
 
-def split(value: Struct) -> dict[str, str]:
+def encode_message_chunks(value: Struct) -> dict[str, str]:
     """Encode a message as chunks that each fit into a parameter or metric."""
     text = msgspec.json.encode(value).decode()
     return {
@@ -42,7 +42,7 @@ def split(value: Struct) -> dict[str, str]:
     }
 
 
-def join(chunks: Mapping[str, str], kind: type[T]) -> T:
+def decode_message_chunks(chunks: Mapping[str, str], kind: type[T]) -> T:
     """Decode a message from its chunks. Raises msgspec.MsgspecError."""
     text = "".join(text for name, text in sorted(chunks.items()) if name.startswith("part-"))
     try:

@@ -12,7 +12,7 @@ from pathlib import Path
 from dotenv.parser import parse_stream
 
 from executors.text import files as text_files
-from executors.text.files import BadText
+from executors.text.files import InvalidTextError
 
 #: Maximum file size. The operating system limits one environment variable to twice this size.
 MAX_BYTES = 64 * 1024
@@ -28,13 +28,13 @@ def read(path: Path) -> dict[str, str]:
         with path.open("rb") as file:
             mode, data = path.stat().st_mode, file.read(MAX_BYTES + 1)
         if mode & 0o077:
-            raise BadText(f"other users can read the file (mode {mode & 0o777:o}); run chmod 600 on it")
+            raise InvalidTextError(f"other users can read the file (mode {mode & 0o777:o}); run chmod 600 on it")
         if len(data) > MAX_BYTES:
-            raise BadText(f"the file exceeds the limit of {MAX_BYTES} bytes")
-        return parse(text_files.decode(data))
-    except (BadText, OSError) as error:
+            raise InvalidTextError(f"the file exceeds the limit of {MAX_BYTES} bytes")
+        return parse(text_files.decode_text(data))
+    except (InvalidTextError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
-        raise BadText(f"program_env_file {path}: {reason}") from None
+        raise InvalidTextError(f"program_env_file {path}: {reason}") from None
 
 
 def parse(text: str) -> dict[str, str]:
@@ -43,13 +43,13 @@ def parse(text: str) -> dict[str, str]:
     for line in parse_stream(io.StringIO(text)):
         location = f"line {line.original.line}"
         if line.error or (line.key is not None and (line.value is None or not _NAME.fullmatch(line.key))):
-            raise BadText(f"{location} is not of the form NAME=value")
+            raise InvalidTextError(f"{location} is not of the form NAME=value")
         if line.key is None or line.value is None:
             continue  # A comment or a blank line.
         if line.key.startswith("RINGRIFT_") or line.key == "CUDA_VISIBLE_DEVICES":
-            raise BadText(f"{location} sets {line.key}, which the node sets for each job; remove the line")
+            raise InvalidTextError(f"{location} sets {line.key}, which the node sets for each job; remove the line")
         if "\0" in line.value:
-            raise BadText(f"{location} contains a NUL byte, which is not allowed in an environment variable")
+            raise InvalidTextError(f"{location} contains a NUL byte, which is not allowed in an environment variable")
         quoted = _QUOTED.fullmatch(line.value)
         variables[line.key] = (quoted[1] or quoted[2] or "") if quoted else line.value
     return variables
@@ -60,6 +60,6 @@ def validation_error(path: Path | None) -> str:
     try:
         if path is not None:
             read(path)
-    except BadText as error:
+    except InvalidTextError as error:
         return str(error)
     return ""

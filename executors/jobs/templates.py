@@ -51,7 +51,7 @@ class TemplateError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Paths:
+class JobPaths:
     """The file paths of a job. `inputs` maps input names to files, and `lists` maps prefixes to list files."""
 
     job_dir: Path
@@ -71,7 +71,7 @@ def parse_config_key(config: str) -> dict[str, str]:
     return {"board": match[1] or match[3], "players": match[2] or match[4]} if match else {}
 
 
-def list_prefixes(template: Template) -> tuple[str, ...]:
+def input_list_prefixes(template: Template) -> tuple[str, ...]:
     """Return the prefix of each `{inputs:PREFIX}` placeholder. The list files must exist before `render` is called."""
     prefixes = {
         name.removeprefix("inputs:")
@@ -82,9 +82,11 @@ def list_prefixes(template: Template) -> tuple[str, ...]:
     return tuple(sorted(prefixes))
 
 
-def parameters(template: Template) -> set[str]:
+def used_parameter_names(template: Template) -> set[str]:
     """Return the names of the work item parameters that a template uses."""
-    names = {_base_name(name) for name in _template_placeholders(template)} - {*BUILT_IN} | {*template.defaults}
+    names = {_strip_placeholder_modifiers(name) for name in _template_placeholders(template)} - {*BUILT_IN} | {
+        *template.defaults
+    }
     return names | {"engine"} if engine_modes.find_program(template.argv) else names
 
 
@@ -96,10 +98,14 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
     available = {*BUILT_IN} - unavailable | {*work.params, *inputs, *template.defaults}
-    if all(_base_name(name) in available for name in _template_placeholders(template)):
+    if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
         return []
-    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each(text, inputs, work.params)]
-    required = dict.fromkeys(_base_name(name) for name in _placeholder_names(tuple(texts)))
+    texts = [
+        expanded
+        for _, text in _template_fields(template)
+        for expanded in _expand_each_placeholder(text, inputs, work.params)
+    ]
+    required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
 
 
@@ -115,7 +121,7 @@ def _placeholder_names(texts: tuple[str, ...]) -> tuple[str, ...]:
 
 
 @lru_cache(1024)
-def _base_name(name: str) -> str:
+def _strip_placeholder_modifiers(name: str) -> str:
     """Strip the modifiers from a placeholder name. For example, `model:.npz` and `each:model` become `model`."""
     extension_match = _EXTENSION.fullmatch(name)
     return (extension_match[1] if extension_match else name).removeprefix("each:")
@@ -123,13 +129,13 @@ def _base_name(name: str) -> str:
 
 def input_files(template: Template, files: Mapping[str, Path]) -> dict[str, Path]:
     """Return the contents of `inputs/`: each input by name, plus an alias for each `{NAME:.EXT}` placeholder."""
-    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each(text, files)]
+    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each_placeholder(text, files)]
     placeholders = {name for text in texts for name in _BRACES.findall(text)}
     extension_matches = (match for name in sorted(placeholders) if (match := _EXTENSION.fullmatch(name)))
     return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
 
 
-def list_file(prefix: str) -> str:
+def input_list_file_name(prefix: str) -> str:
     """Return the name of the list file for a prefix. Slashes in the prefix are escaped."""
     return f"inputs-{prefix.replace('/', '%2F')}.txt"
 
@@ -142,7 +148,9 @@ def validate(template: Template) -> list[str]:
     problems = []
     for location, text in _template_fields(template):
         try:
-            _fill(location, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ())
+            _substitute_placeholders(
+                location, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ()
+            )
         except TemplateError as error:
             problems.append(str(error))
         if "\0" in text:
@@ -207,7 +215,7 @@ def _validate_output_rule(rule: OutputRule, template: Template) -> list[str]:
     return problems
 
 
-def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited: Mapping[str, str]) -> ShimOrder:
+def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherited: Mapping[str, str]) -> ShimOrder:
     """Render the template for one job. The caller sets the limits in the returned order.
 
     `inherited` is the base environment. Its RINGRIFT_ variables are removed, because they hold the node's configuration
@@ -251,7 +259,7 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
     available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN)
 
     def fill(place: str, text: str) -> str:
-        filled = _fill(place, text, value, available_names)
+        filled = _substitute_placeholders(place, text, value, available_names)
         if "\0" in filled:
             raise TemplateError(f"{place} contains a NUL byte after placeholder substitution")
         return filled
@@ -260,7 +268,7 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
     argv = tuple(
         fill(f"argv[{i}]", expanded)
         for i, text in enumerate((*template.argv, *(weight_args if WEIGHTS in paths.inputs else ())))
-        for expanded in _expand_each(text, paths.inputs, work.params)
+        for expanded in _expand_each_placeholder(text, paths.inputs, work.params)
     )
     result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
     variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
@@ -269,7 +277,7 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
     return ShimOrder(argv, env, cwd, template.nice, result=result)
 
 
-def _expand_each(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
+def _expand_each_placeholder(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
     """Expand an `{each:PREFIX}` argument for each matching input, or for the parameter PREFIX if no input matches."""
     match = _EACH.search(text)
     if not match:
@@ -286,7 +294,9 @@ def _template_fields(template: Template) -> list[tuple[str, str]]:
     return [*places, ("cwd", template.cwd)]
 
 
-def _fill(place: str, text: str, value: Callable[[str], str | None], available_names: tuple[str, ...]) -> str:
+def _substitute_placeholders(
+    place: str, text: str, value: Callable[[str], str | None], available_names: tuple[str, ...]
+) -> str:
     # Do not quote the value of an environment variable, because it may be a secret.
     location = place if place.startswith("env ") else f"{place} {text!r}"
 

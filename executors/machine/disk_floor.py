@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from executors.machine.host import GIB, Disk
+from executors.machine.host import GIB, DiskSpace
 
 
 @dataclass(frozen=True, slots=True)
-class DiskFloor:
+class FreeSpaceThreshold:
     """Free space thresholds. A disk is low when its free space is below both the percentage and the absolute size.
 
     Using only the percentage would block jobs on a large disk with hundreds of free gigabytes. Using only
@@ -18,7 +18,7 @@ class DiskFloor:
     percent: float = 10.0
     free_bytes: int = 20 * GIB
 
-    def shortage(self, free: int, total: int, was_low: bool = False) -> str:
+    def low_disk_message(self, free: int, total: int, was_low: bool = False) -> str:
         """Return a low-disk message, or an empty string if there is enough free space.
 
         A disk that was low stays low until its free space is 20 % above a threshold.
@@ -36,6 +36,6 @@ class DiskFloor:
         """Return the number of free bytes below which a disk of this size is low."""
         return min(int(total_bytes * self.percent / 100), self.free_bytes)
 
-    def headroom_bytes(self, disk: Disk) -> int:
+    def headroom_bytes(self, disk: DiskSpace) -> int:
         """Return the number of bytes that can still be written before the disk is low."""
         return max(disk.free_bytes - self.of(disk.total_bytes), 0)

@@ -24,7 +24,7 @@ GIB = 1024**3
 METAL_RAM_PERCENT = 75
 
 
-def metal(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ...]:
+def detect_apple_gpu(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ...]:
     """Return the GPU of an Apple silicon machine, or an empty tuple on other machines.
 
     This GPU shares system memory and is not visible to NVML. `chip` is the brand name, such as "Apple M2 Pro", from
@@ -51,7 +51,7 @@ class HostClock:
     """The machine's real clocks. The time since boot includes suspended time."""
 
     def boot_s(self) -> float:
-        return shim.boot_s()
+        return shim.seconds_since_boot()
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -84,7 +84,7 @@ class Load(NamedTuple):
     ram_free_bytes: int
 
 
-def load() -> Load:
+def measure_machine_load() -> Load:
     """Measure this machine's load. CPU utilization is averaged over the time since the previous call."""
     return Load(psutil.cpu_percent(), psutil.virtual_memory().available)
 
@@ -101,12 +101,12 @@ class HostFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Disk:
+class DiskSpace:
     free_bytes: int
     total_bytes: int
 
 
-def facts(data_dir: Path) -> HostFacts:
+def read_host_facts(data_dir: Path) -> HostFacts:
     """Return the host properties that stay constant while the process runs. The disk is the one holding `data_dir`."""
     ram_bytes = memory_bytes()
     return HostFacts(
@@ -115,7 +115,7 @@ def facts(data_dir: Path) -> HostFacts:
         cpu_cores=cgroups.usable_cores(),
         ram_bytes=ram_bytes,
         disk_bytes=shutil.disk_usage(data_dir).total,
-        metal=metal(platform.system(), platform.machine(), _sysctl("machdep.cpu.brand_string"), ram_bytes),
+        metal=detect_apple_gpu(platform.system(), platform.machine(), _sysctl("machdep.cpu.brand_string"), ram_bytes),
     )
 
 

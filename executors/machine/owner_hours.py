@@ -38,7 +38,9 @@ class OwnerHours:
     def notice(self, now: datetime) -> str:
         """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
         minute = _minute_of_week(now)
-        return "" if self._available[minute] else f"{OWNER_HOURS_PREFIX} until {self._next_change(minute, 1)}"
+        return (
+            "" if self._available[minute] else f"{OWNER_HOURS_PREFIX} until {self._next_availability_change(minute, 1)}"
+        )
 
     def refusal(self, now: datetime) -> str:
         """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
@@ -47,12 +49,12 @@ class OwnerHours:
         minute = _minute_of_week(now)
         closes_soon = any(not self._available[(minute + n) % WEEK] for n in range(CLOSING_MINUTES))
         closing_message = (
-            f"{OWNER_HOURS_PREFIX} from {self._next_change(minute, 0)} on, "
+            f"{OWNER_HOURS_PREFIX} from {self._next_availability_change(minute, 0)} on, "
             "so no new jobs start shortly before that time"
         )
         return self.notice(now) or (closing_message if closes_soon else "")
 
-    def _next_change(self, minute: int, given: int) -> str:
+    def _next_availability_change(self, minute: int, given: int) -> str:
         """Return the next day and time at which the machine's availability equals `given`."""
         change_minute = (self._available[minute:] + self._available).find(given) + minute
         return f"{DAYS[change_minute // DAY % 7][:3].title()} {change_minute // 60 % 24:02}:{change_minute % 60:02}"
@@ -61,7 +63,7 @@ class OwnerHours:
 def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
     """Parse a schedule into (days, time ranges) pairs. No days means every day, and no ranges means the whole day."""
     entries: list[tuple[list[int], list[tuple[int, int]]]] = []
-    for clause in filter(None, (part.strip(" ,") for part in _normalize(text).split(";"))):
+    for clause in filter(None, (part.strip(" ,") for part in _normalize_schedule_text(text).split(";"))):
         days: list[int] = []
         spans: list[tuple[int, int]] = []
         entries.append((days, spans))
@@ -85,7 +87,7 @@ def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
     return entries
 
 
-def _normalize(text: str) -> str:
+def _normalize_schedule_text(text: str) -> str:
     text = text.strip().lower()
     for pattern, plain in _SPELLINGS:
         text = re.sub(pattern, plain, text)

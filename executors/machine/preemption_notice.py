@@ -55,7 +55,7 @@ URL_POLL_TIMEOUT_S = 12.0
 MAX_NOTICE_CHARS = 120
 
 
-class PreemptionNotice:
+class PreemptionNoticePoller:
     """Polls whether the cluster must vacate this machine. Use an instance from a single event loop.
 
         source    signals a notice when
@@ -126,7 +126,7 @@ class PreemptionNotice:
         if self._file is None:
             return ""
         try:
-            text = text_files.decode(await asyncio.to_thread(self._file.read_bytes), "replace")
+            text = text_files.decode_text(await asyncio.to_thread(self._file.read_bytes), "replace")
         except FileNotFoundError:
             return ""
         except OSError as error:
@@ -168,7 +168,7 @@ class PreemptionNotice:
         if process.returncode != 0:
             return ""
         text = notice.decode(errors="replace")
-        self.left_s = _seconds_left(_decode_json(text), datetime.now(UTC))
+        self.left_s = _seconds_until_preemption(_decode_json(text), datetime.now(UTC))
         return _first_line(text) or name
 
     async def _poll_url(self) -> str:
@@ -192,7 +192,7 @@ class PreemptionNotice:
             except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
                 # Do not log the text of URL errors, because it quotes the URL, which may contain a password or key.
                 reason = str(error) or type(error).__name__ if isinstance(error, httpx.HTTPError) else "invalid URL"
-        self._record_query_error("url", _without_secrets(self._url), reason)
+        self._record_query_error("url", _redact_url(self._url), reason)
         return notice
 
     async def _request_notice(self, http: httpx.AsyncClient) -> httpx.Response:
@@ -222,7 +222,7 @@ class PreemptionNotice:
             )
         if body is not None and not body:
             return ""
-        self.left_s = _seconds_left(body, datetime.now(UTC))
+        self.left_s = _seconds_until_preemption(body, datetime.now(UTC))
         if "metadata-flavor" in response.headers and self._notice_period_s is None:
             self._notice_period_s = GOOGLE_NOTICE_PERIOD_S
         return _first_line(response.text)
@@ -242,7 +242,7 @@ class PreemptionNotice:
                 or not isinstance(machines, list)
                 or own_name in (str(machine).lower() for machine in machines)
             ):
-                self.left_s = _seconds_left(event, datetime.now(UTC))
+                self.left_s = _seconds_until_preemption(event, datetime.now(UTC))
                 return _first_line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
         return ""
 
@@ -253,7 +253,7 @@ def _public_ssl_context() -> ssl.SSLContext:
     return httpx.create_ssl_context(trust_env=False)
 
 
-def _without_secrets(url: str) -> str:
+def _redact_url(url: str) -> str:
     """Return a URL without its user name, password and query string, for logging."""
     return re.sub(r"//[^/]*@", "//", url.partition("?")[0])
 
@@ -266,7 +266,7 @@ def _decode_json(text: str) -> Any:
         return None
 
 
-def _seconds_left(notice: Any, now: datetime) -> float | None:
+def _seconds_until_preemption(notice: Any, now: datetime) -> float | None:
     """Return the seconds until the deadline from AWS (`time`) or Azure (`NotBefore`), or None if there is none."""
     if not isinstance(notice, Mapping):
         return None

@@ -52,13 +52,13 @@ class TorchBuild:
         return f"{INDEX_ROOT}/{self.name}"
 
     @property
-    def requirement(self) -> str:
+    def pip_requirement(self) -> str:
         """Return a requirement that no other build satisfies, so that pip replaces an installed one."""
         return f"torch=={TORCH_VERSION}+{self.name}"
 
     def install_command(self, python: str = sys.executable) -> str:
         """Return the shell command that installs this build for an interpreter."""
-        return shlex.join([python, "-m", "pip", "install", self.requirement, "--index-url", self.index_url])
+        return shlex.join([python, "-m", "pip", "install", self.pip_requirement, "--index-url", self.index_url])
 
     def supports(self, capability: Capability, architecture: str) -> bool:
         """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""
@@ -122,7 +122,9 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
     )
 
 
-def advice(driver_cuda: str, capabilities: Iterable[Capability] = (), python: str = sys.executable) -> str:
+def torch_install_advice(
+    driver_cuda: str, capabilities: Iterable[Capability] = (), python: str = sys.executable
+) -> str:
     """Return the recommended fix for an interpreter whose torch build cannot use this machine's GPUs."""
     try:
         return f"run `{choose_build(driver_cuda, capabilities).install_command(python)}`"

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from executors.process import shim, tree_commit
-from executors.storage.file_copies import NotInstalled, copy_tree
+from executors.storage.file_copies import ProgramNotInstalled, copy_tree
 
 #: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -47,7 +47,7 @@ class ProcessIdentity(NamedTuple):
     ticks: int
 
 
-def start_ticks(pid: int) -> int:
+def process_start_ticks(pid: int) -> int:
     """Return a process's start time, or 0 if it has exited or is a zombie."""
     stat = shim.proc_stat(pid)
     if stat is not None:
@@ -63,18 +63,18 @@ def start_ticks(pid: int) -> int:
         return 0
 
 
-def alive(process: ProcessIdentity, boot_id: str) -> bool:
+def is_process_alive(process: ProcessIdentity, boot_id: str) -> bool:
     """Return whether the process is still running. A different process that reused the PID does not count."""
-    return process.boot_id == boot_id and process.ticks != 0 and start_ticks(process.pid) == process.ticks
+    return process.boot_id == boot_id and process.ticks != 0 and process_start_ticks(process.pid) == process.ticks
 
 
-def private_dir(path: Path) -> None:
+def ensure_private_dir(path: Path) -> None:
     """Create a directory that only this user can access, or restrict an existing directory. Raises OSError."""
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     _restrict_permissions(path, 0o700)
 
 
-def private_file(path: Path) -> None:
+def ensure_private_file(path: Path) -> None:
     """Create a file that only this user can access, or restrict an existing file. Raises OSError."""
     path.touch(mode=0o600)
     _restrict_permissions(path, 0o600)
@@ -107,15 +107,17 @@ def create_job_dir(
 def require_program(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
     """Raise NotInstalled if the executable or its working directory does not exist on this machine."""
     if not Path(cwd).is_dir():
-        raise NotInstalled(f"the working directory {cwd} does not exist on {platform.node()}; create it there", [cwd])
+        raise ProgramNotInstalled(
+            f"the working directory {cwd} does not exist on {platform.node()}; create it there", [cwd]
+        )
     folders = [cwd] if "/" in argv[0] else os.get_exec_path(env)
     paths = [str(Path(cwd, folder, argv[0])) for folder in folders]
     if not any(map(os.path.exists, paths)):
         text = f"the program {argv[0]} could not be started: it was not found on {platform.node()}"
-        raise NotInstalled(f"{text}; install it there, or change the template", paths)
+        raise ProgramNotInstalled(f"{text}; install it there, or change the template", paths)
 
 
-def start(
+def start_shim(
     job_dir: Path, order: Mapping[str, Any], lease_ends_at_s: float, boot_id: str, secrets: Mapping[str, str]
 ) -> ProcessIdentity:
     """Write order.json and the lease to an existing job directory, and start a shim in a new session.
@@ -138,9 +140,9 @@ def start(
         )
     finally:
         os.close(log)
-    # `reap` waits for the shim. Without a return code, subprocess would later wait for a PID that may be reused.
+    # `reap_child` waits for the shim. Without a return code, subprocess would later wait for a PID that may be reused.
     process.returncode = 0
-    return ProcessIdentity(boot_id, process.pid, start_ticks(process.pid))
+    return ProcessIdentity(boot_id, process.pid, process_start_ticks(process.pid))
 
 
 def _minimal_environment() -> dict[str, str]:
@@ -148,10 +150,10 @@ def _minimal_environment() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if k in ("PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "HOME")}
 
 
-def find_marked(job_dir: Path, name: str) -> list[int]:
+def find_job_pids(job_dir: Path, name: str) -> list[int]:
     """Return the PIDs of processes whose environment variable `name` is set to the job directory."""
     if Path("/proc/self/environ").exists():
-        return shim.find_marked(str(job_dir), name)
+        return shim.find_job_pids(str(job_dir), name)
     import psutil
 
     pids = []
@@ -164,45 +166,45 @@ def find_marked(job_dir: Path, name: str) -> list[int]:
 
 def find_shim(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
     """Find a job's running shim by its environment. The guard has the same variable, but is not a session leader."""
-    for pid in find_marked(job_dir, SHIM_VARIABLE):
+    for pid in find_job_pids(job_dir, SHIM_VARIABLE):
         with contextlib.suppress(ProcessLookupError):
-            if os.getsid(pid) == pid and (ticks := start_ticks(pid)):
+            if os.getsid(pid) == pid and (ticks := process_start_ticks(pid)):
                 return ProcessIdentity(boot_id, pid, ticks)
     return None
 
 
-def stop(process: ProcessIdentity, boot_id: str) -> bool:
+def request_graceful_stop(process: ProcessIdentity, boot_id: str) -> bool:
     """Signal the shim to stop its job gracefully. Return False if the shim has already exited."""
-    return _signal(process, boot_id, signal.SIGTERM)
+    return _signal_process(process, boot_id, signal.SIGTERM)
 
 
-def kill(process: ProcessIdentity, boot_id: str) -> bool:
+def request_job_kill(process: ProcessIdentity, boot_id: str) -> bool:
     """Signal the shim to kill its job immediately. Return False if the shim has already exited."""
-    return _signal(process, boot_id, signal.SIGUSR1)
+    return _signal_process(process, boot_id, signal.SIGUSR1)
 
 
 def force_kill(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
     """Kill an unresponsive shim and its job. This call blocks. Return False if a process survived SIGKILL."""
-    _signal(process, boot_id, signal.SIGKILL)
-    return end_leftovers(job_dir, boot_id)
+    _signal_process(process, boot_id, signal.SIGKILL)
+    return kill_leftover_processes(job_dir, boot_id)
 
 
-def end(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
+def kill_shim_and_job(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
     """Kill a shim and its job. This call blocks. Return False if a process survived SIGKILL.
 
     The shim is first given time to kill the job itself. If the shim were killed between fork and exec, its child could
     not be found.
     """
-    kill(process, boot_id)
+    request_job_kill(process, boot_id)
     deadline = time.monotonic() + SHIM_KILL_TIMEOUT_S
-    while alive(process, boot_id) and time.monotonic() < deadline:
+    while is_process_alive(process, boot_id) and time.monotonic() < deadline:
         time.sleep(0.01)  # Poll, because a shim from an earlier node process is not our child and cannot be waited for.
     ended = force_kill(process, job_dir, boot_id)
-    reap(process.pid)
+    reap_child(process.pid)
     return ended
 
 
-def open_process(pid: int) -> int | None:
+def open_pidfd(pid: int) -> int | None:
     """Return a pidfd, which is safe against PID reuse, or None if pidfds are not available.
 
     The kernel (before Linux 5.3) or a container may reject the call even if Python has it. Raises ProcessLookupError.
@@ -215,13 +217,13 @@ def open_process(pid: int) -> int | None:
         return None
 
 
-def _signal(process: ProcessIdentity, boot_id: str, signal_number: int) -> bool:
+def _signal_process(process: ProcessIdentity, boot_id: str, signal_number: int) -> bool:
     with contextlib.suppress(ProcessLookupError):
-        fd = open_process(process.pid)
+        fd = open_pidfd(process.pid)
         try:
             # Verify the identity after opening the pidfd, which from then on always refers to the same process.
-            if alive(process, boot_id):
-                _send(process.pid, fd, signal_number)
+            if is_process_alive(process, boot_id):
+                _send_signal(process.pid, fd, signal_number)
                 return True
         finally:
             if fd is not None:
@@ -229,7 +231,7 @@ def _signal(process: ProcessIdentity, boot_id: str, signal_number: int) -> bool:
     return False
 
 
-def _send(pid: int, fd: int | None, number: int) -> None:
+def _send_signal(pid: int, fd: int | None, number: int) -> None:
     """Send a signal, through the pidfd if possible. Raises ProcessLookupError."""
     try:
         if fd is None:
@@ -242,24 +244,24 @@ def _send(pid: int, fd: int | None, number: int) -> None:
         os.kill(pid, number)  # Some containers and Python builds have pidfd_open but not pidfd_send_signal.
 
 
-def reap(pid: int) -> None:
+def reap_child(pid: int) -> None:
     """Reap the process if it is a child that has exited."""
     # ChildProcessError means that an earlier node process started the process.
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
 
 
-def end_leftovers(job_dir: Path, boot_id: str) -> bool:
+def kill_leftover_processes(job_dir: Path, boot_id: str) -> bool:
     """Kill the remaining processes of a job whose shim has exited. Return False if any survived SIGKILL.
 
     Processes are found by the recorded process group, and by the job directory in their environment. This call blocks
     for up to 5 seconds.
     """
-    group = shim.recorded_group(str(job_dir))
-    for pid in find_marked(job_dir, "RINGRIFT_JOB_DIR"):
+    group = shim.recorded_process_group(str(job_dir))
+    for pid in find_job_pids(job_dir, "RINGRIFT_JOB_DIR"):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
-    return shim.end_group(group, str(job_dir))
+    return shim.kill_process_group(group, str(job_dir))
 
 
 class ResultCommandError(Exception):
@@ -272,7 +274,7 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     The command and its environment are read from order.json. `argv` is used only if that file has no result command.
     This call blocks. Raises ResultCommandError.
     """
-    argv = (shim.read_record(str(job_dir / "order.json")) or {}).get("result") or argv
+    argv = (shim.read_json_record(str(job_dir / "order.json")) or {}).get("result") or argv
     log = job_dir / "result-command.log"
     with log.open("wb") as stderr:
         process = subprocess.Popen(

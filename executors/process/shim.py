@@ -57,7 +57,7 @@ SECRETS = "RINGRIFT_PROGRAM_ENV"
 EXEC_DELAY_S = 0.1
 
 
-def boot_s() -> float:
+def seconds_since_boot() -> float:
     """Return the boot-time clock in seconds, which includes time spent suspended."""
     # CLOCK_MONOTONIC pauses during suspend on Linux, but keeps running on macOS.
     clock = getattr(time, "CLOCK_BOOTTIME", None)
@@ -90,7 +90,7 @@ def read_lease(job_dir: str, default: float) -> float:
         return default
 
 
-def read_record(path: str) -> dict[str, Any] | None:
+def read_json_record(path: str) -> dict[str, Any] | None:
     """Return the JSON object that `write_atomically` wrote to a file, or None if it is missing or invalid."""
     try:
         with open(path, encoding="utf-8") as file:
@@ -110,7 +110,7 @@ def proc_stat(pid: int) -> tuple[str, int] | None:
     return (fields[0].decode(), int(fields[19])) if len(fields) > 19 else None
 
 
-def find_marked(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
+def find_job_pids(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
     """Return the PIDs of processes, in any process group, whose environment variable `name` is the job directory."""
     marker = f"{name}=".encode() + os.fsencode(job_dir)
     pids = []
@@ -131,7 +131,7 @@ def find_marked(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
     return pids
 
 
-def adopt_orphans() -> None:
+def become_subreaper() -> None:
     """Become the parent (subreaper) of the job's orphaned descendants. Linux only.
 
     This is the only way to find a grandchild that has its own session and an empty environment. Call this before
@@ -147,7 +147,7 @@ def adopt_orphans() -> None:
         pass  # ctypes or prctl is unavailable. Orphans can still be found by their environment.
 
 
-def children() -> list[int]:
+def child_pids() -> list[int]:
     """Return this process's children, including adopted orphans, or [] if the kernel does not list them."""
     try:
         with open(f"/proc/{os.getpid()}/task/{os.getpid()}/children", encoding="utf-8") as file:
@@ -156,9 +156,9 @@ def children() -> list[int]:
         return []
 
 
-def end_orphans(deadline: float, guard: int) -> None:
+def kill_adopted_processes(deadline: float, guard: int) -> None:
     """Kill adopted processes and their descendants, until none remain or the boot-time `deadline` passes."""
-    while (orphans := [pid for pid in children() if pid != guard]) and boot_s() < deadline:
+    while (orphans := [pid for pid in child_pids() if pid != guard]) and seconds_since_boot() < deadline:
         for pid in orphans:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -179,12 +179,12 @@ def signal_group(pgid: int, number: int) -> bool:
     return True
 
 
-def end_group(pgid: int, job_dir: str) -> bool:
+def kill_process_group(pgid: int, job_dir: str) -> bool:
     """Kill the process group and any job processes that left it. Return False if any remain after `KILL_TIMEOUT_S`."""
-    deadline = boot_s() + KILL_TIMEOUT_S
+    deadline = seconds_since_boot() + KILL_TIMEOUT_S
     while True:
         any_alive = signal_group(pgid, signal.SIGKILL) if pgid else False
-        for pid in find_marked(job_dir):
+        for pid in find_job_pids(job_dir):
             any_alive = True
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -192,12 +192,12 @@ def end_group(pgid: int, job_dir: str) -> bool:
                 pass
         if not any_alive:
             return True
-        if boot_s() > deadline:
+        if seconds_since_boot() > deadline:
             return False
         time.sleep(0.005)  # Poll, because the kernel does not report the exit of grandchildren.
 
 
-class Guard:
+class ShimWatchdog:
     """A watchdog process that kills the job if the shim dies or freezes. It detects the shim's exit through a pipe."""
 
     def __init__(self, job_dir: str, margin_s: float) -> None:
@@ -222,7 +222,7 @@ class Guard:
         finally:
             os._exit(0)
 
-    def reap(self) -> None:
+    def restart_if_killed(self) -> None:
         """Start a new guard if the current guard was killed."""
         if os.waitpid(self.pid, os.WNOHANG)[0]:
             self.start()
@@ -235,28 +235,28 @@ class Guard:
     def _watch(self) -> None:
         while True:
             # The shim kills the job at the start of the safety margin. The guard acts halfway through the margin.
-            remaining_s = read_lease(self._job_dir, 0.0) - self._margin_s / 2 - boot_s()
+            remaining_s = read_lease(self._job_dir, 0.0) - self._margin_s / 2 - seconds_since_boot()
             if remaining_s <= 0 and os.getppid() == self._shim:
                 os.kill(self._shim, signal.SIGKILL)
             elif not select.select([self._lifeline], [], [], max(remaining_s, 0.0))[0]:
                 continue
             break
-        if read_record(f"{self._job_dir}/exit.json") is None:
+        if read_json_record(f"{self._job_dir}/exit.json") is None:
             for _ in range(2):
-                end_group(recorded_group(self._job_dir), self._job_dir)
+                kill_process_group(recorded_process_group(self._job_dir), self._job_dir)
                 time.sleep(EXEC_DELAY_S)  # Let a newly forked process call exec, so that the next pass can find it.
 
 
-def recorded_group(job_dir: str) -> int:
+def recorded_process_group(job_dir: str) -> int:
     """Return the job's process group ID, or 0 if the recorded process no longer exists."""
-    record = read_record(f"{job_dir}/pids.json") or {}
+    record = read_json_record(f"{job_dir}/pids.json") or {}
     pid, ticks = record.get("pid"), record.get("ticks")
     if not isinstance(pid, int) or not isinstance(ticks, int):
         return 0
     return pid if (proc_stat(pid) or ("", 0))[1] == ticks else 0
 
 
-def oom_kills() -> int:
+def oom_kill_count() -> int:
     """Return the number of OOM kills in this cgroup if it is available, or on the whole machine otherwise."""
     paths = ["/proc/vmstat"]
     try:
@@ -399,17 +399,17 @@ def start(order: dict[str, Any], job_dir: str) -> int:
     return pid
 
 
-def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: Guard) -> tuple[int, str]:
+def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: ShimWatchdog) -> tuple[int, str]:
     """Wait for the job's process to exit, stopping it on request or lease expiry. Return (wait status, cause).
 
     The cause is `exited`, `stop` (graceful stop requested), `kill` (immediate kill requested) or `lease`.
     """
     grace_s, margin_s, max_log_bytes = order["grace_s"], order["margin_s"], order["max_log_bytes"]
-    ends_at = read_lease(job_dir, boot_s())
+    ends_at = read_lease(job_dir, seconds_since_boot())
     cause, kill_at = "exited", float("inf")
     while True:
         ends_at = read_lease(job_dir, ends_at)
-        now = boot_s()
+        now = seconds_since_boot()
         if now >= ends_at - margin_s and cause in ("exited", "stop"):
             cause, kill_at = "lease", now
         elif now >= ends_at - margin_s - grace_s and cause == "exited":
@@ -425,14 +425,14 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: G
         if status is not None:
             return status, cause
         if signal.SIGCHLD in signals:
-            guard.reap()
-            for orphan in children():
+            guard.restart_if_killed()
+            for orphan in child_pids():
                 if orphan not in (pid, guard.pid):
                     os.waitpid(orphan, os.WNOHANG)
         if signal.SIGUSR1 in signals:
-            cause, kill_at = "kill", boot_s()
+            cause, kill_at = "kill", seconds_since_boot()
         elif signal.SIGTERM in signals and cause == "exited":
-            cause, kill_at = "stop", boot_s() + grace_s
+            cause, kill_at = "stop", seconds_since_boot() + grace_s
             signal_group(pid, signal.SIGTERM)
         for name in ("stdout.log", "stderr.log"):
             rotate_log(f"{job_dir}/{name}", max_log_bytes)
@@ -459,14 +459,14 @@ def main(job_dir: str) -> int:
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # Clear the signal mask inherited from the starting thread.
-    order = read_record(f"{job_dir}/order.json")
+    order = read_json_record(f"{job_dir}/order.json")
     if order is None:
         print(f"shim: cannot read {job_dir}/order.json", file=sys.stderr)  # noqa: T201
         return 2
-    started_at, kills = boot_s(), oom_kills()
+    started_at, kills = seconds_since_boot(), oom_kill_count()
     record: dict[str, Any] = {"code": 127, "signal": 0, "cause": "spawn", "error": "", "oom": False}
-    guard = Guard(job_dir, order["margin_s"])
-    adopt_orphans()
+    guard = ShimWatchdog(job_dir, order["margin_s"])
+    become_subreaper()
     try:
         pid = start(order, job_dir)
     except OSError as error:
@@ -479,11 +479,11 @@ def main(job_dir: str) -> int:
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
-        record["oom"] = killed and cause == "exited" and oom_kills() > kills
-        end_orphans(boot_s() + KILL_TIMEOUT_S, guard.pid)
-        if not end_group(pid, job_dir):
+        record["oom"] = killed and cause == "exited" and oom_kill_count() > kills
+        kill_adopted_processes(seconds_since_boot() + KILL_TIMEOUT_S, guard.pid)
+        if not kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"
-    record.update(started_at_s=round(started_at, 3), ended_at_s=round(boot_s(), 3))
+    record.update(started_at_s=round(started_at, 3), ended_at_s=round(seconds_since_boot(), 3))
     write_atomically(f"{job_dir}/exit.json", json.dumps(record))
     guard.end()
     return 0
@@ -491,7 +491,7 @@ def main(job_dir: str) -> int:
 
 def run_command(job_dir: str, argv: list[str]) -> int:
     """Replace this process with a command that runs in the job's environment. Return only if exec fails."""
-    order = read_record(f"{job_dir}/order.json") or {}
+    order = read_json_record(f"{job_dir}/order.json") or {}
     try:
         exec_program({"nice": 0, "cwd": job_dir, "env": {}, **order}, argv)
     except (OSError, ValueError, TypeError) as error:

@@ -14,7 +14,7 @@ from msgspec import ValidationError as Misshapen
 
 from executors.process import control as process_control
 from executors.process import shim
-from executors.process.control import ProcessIdentity, alive, reap
+from executors.process.control import ProcessIdentity, is_process_alive, reap_child
 
 #: Interval for polling a shim's exit if pidfds are not available.
 POLL_S = 0.25
@@ -61,19 +61,19 @@ def start(
     secrets: Mapping[str, str] = MappingProxyType({}),
 ) -> ProcessIdentity:
     """Write order.json and the lease to an existing job directory, and start a shim for it. Raises OSError."""
-    return process_control.start(job_dir, msgspec.to_builtins(order), lease_ends_at_s, boot_id, secrets)
+    return process_control.start_shim(job_dir, msgspec.to_builtins(order), lease_ends_at_s, boot_id, secrets)
 
 
-def exit_record(job_dir: Path) -> ExitRecord | None:
+def read_exit_record(job_dir: Path) -> ExitRecord | None:
     """Return a job's exit record, or None if its shim did not write a valid record."""
-    record = shim.read_record(str(job_dir / "exit.json"))
+    record = shim.read_json_record(str(job_dir / "exit.json"))
     try:
         return convert(record, ExitRecord) if record is not None else None
     except Misshapen:
         return None
 
 
-def renew(job_dir: Path, ends_at_s: float) -> None:
+def renew_lease(job_dir: Path, ends_at_s: float) -> None:
     """Set the expiry time of a job's lease. Raises OSError."""
     shim.write_lease(str(job_dir), ends_at_s)
 
@@ -81,22 +81,22 @@ def renew(job_dir: Path, ends_at_s: float) -> None:
 async def wait_for_end(process: ProcessIdentity, boot_id: str) -> None:
     """Wait until a shim exits, even if an earlier node process started it."""
     try:
-        fd = process_control.open_process(process.pid)
+        fd = process_control.open_pidfd(process.pid)
     except ProcessLookupError:
         return
     if fd is None:
-        while alive(process, boot_id):
-            reap(process.pid)
+        while is_process_alive(process, boot_id):
+            reap_child(process.pid)
             await asyncio.sleep(POLL_S)
-        reap(process.pid)
+        reap_child(process.pid)
         return
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
     try:
-        if alive(process, boot_id):
+        if is_process_alive(process, boot_id):
             loop.add_reader(fd, ended.set)
             await ended.wait()
     finally:
         loop.remove_reader(fd)
         os.close(fd)
-    reap(process.pid)
+    reap_child(process.pid)

@@ -23,7 +23,7 @@ import msgspec
 import regex
 
 from executors.game_records import duplicates
-from executors.game_records.counting import Uncountable, count, truncate_partial_line
+from executors.game_records.counting import RecordCountError, count_records, truncate_partial_line
 from executors.jobs import error_summary, logs, output_patterns
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir
 from executors.process import control as process_control
@@ -55,23 +55,23 @@ MAX_QUOTED_CHARS = 200
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
 
 
-class NoResult(Exception):  # noqa: N818
+class NoUsableResult(Exception):  # noqa: N818
     """A job produced no usable result. The message gives the reason."""
 
 
-def collects_result(template: Template) -> bool:
+def defines_result_collection(template: Template) -> bool:
     """Return whether the template defines how to collect a result without a result.json."""
     return bool(template.outputs or template.summary or template.result)
 
 
-def end_leftovers(folder: Path, boot_id: str) -> None:
+def kill_leftover_processes(folder: Path, boot_id: str) -> None:
     """Kill any processes that the shim of a finished job left running. Blocks."""
-    exit_record = shim_client.exit_record(folder)
+    exit_record = shim_client.read_exit_record(folder)
     if exit_record is None or exit_record.error:
-        process_control.end_leftovers(folder, boot_id)
+        process_control.kill_leftover_processes(folder, boot_id)
 
 
-def judge_job(
+def determine_job_outcome(
     folder: JobDir,
     work: Work,
     template: Template,
@@ -84,21 +84,21 @@ def judge_job(
 
     `run_command` runs the template's result command.
     """
-    exit_record = shim_client.exit_record(folder.path)
+    exit_record = shim_client.read_exit_record(folder.path)
     if exit_record is None and not stop_cause and (trace := logs.last_lines(folder.path, "shim", LAST_LINES).strip()):
         # The shim can fail on a full disk, for example.
         return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
     result, no_result_error = folder.result(), outcome.NO_RESULT
-    if result is None and exit_record is not None and collects_result(template):
+    if result is None and exit_record is not None and defines_result_collection(template):
         try:
-            required_counts = summary.required_counts(work.spec, template)
+            required_counts = summary.required_count_names(work.spec, template)
             result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
-        except NoResult as error:
+        except NoUsableResult as error:
             no_result_error = str(error)
     last_output = logs.last_output(folder.path, LAST_LINES)
     stdout_tail = logs.last_lines(folder.path, "stdout", LAST_LINES)
     no_result_error = error_summary.summarize(no_result_error, last_output)
-    return outcome.judge(
+    return outcome.classify_job_outcome(
         exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
     )
 
@@ -123,17 +123,19 @@ def collect_result(
         result = (
             _parse_command_result(template.result[0], run_command()) if completed and template.result else ResultFile()
         )
-        summary_values, line = _last_match(folder, template)
-        result = _add_files(folder, template.outputs, _with_summary(result, summary_values), completed)
+        summary_values, line = _last_summary_match(folder, template)
+        result = _add_files_to_result(
+            folder, template.outputs, _merge_summary_values(result, summary_values), completed
+        )
     except OSError as error:
-        raise NoResult(f"cannot read the job's output: {error}") from error
+        raise NoUsableResult(f"cannot read the job's output: {error}") from error
     if completed and (problem := _summary_error(summary_values, result, needed)):
         remedy = "change the template's `summary` pattern or the program's output"
-        raise NoResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
+        raise NoUsableResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
     # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
     measured = completed and (result.counts or result.metrics)
     if not (result.outputs or any(result.counts.values()) or measured):
-        raise NoResult(_missing_result_message(template))
+        raise NoUsableResult(_missing_result_message(template))
     return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
 
 
@@ -146,7 +148,9 @@ def _missing_result_message(template: Template) -> str:
     return f"the program exited without producing a result; the template expects {', '.join(expected)}"
 
 
-def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, completed: bool) -> ResultFile:
+def _add_files_to_result(
+    folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, completed: bool
+) -> ResultFile:
     counts: Counter[str] = Counter()
     outputs = list(result.outputs)
     seen_games: set[bytes] = set()
@@ -156,9 +160,9 @@ def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, 
         for output in rule_outputs:
             counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
         if completed and not rule.optional and not rule_outputs:
-            raise NoResult(f"the program produced no file matching {rule.glob!r}, which the template requires")
+            raise NoUsableResult(f"the program produced no file matching {rule.glob!r}, which the template requires")
         if completed and not rule.optional and rule.unit and not total:
-            raise NoResult(
+            raise NoUsableResult(
                 f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
             )
         if total:
@@ -167,7 +171,9 @@ def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, 
         outputs += [output for output in rule_outputs if not rule.unit or rule.unit in output.counts]
     if len(outputs) > MAX_OUTPUTS:
         remedy = "make the program write fewer, larger files or archive them before it exits"
-        raise NoResult(f"too many output files: at least {len(outputs)}, but the limit is {MAX_OUTPUTS}; {remedy}")
+        raise NoUsableResult(
+            f"too many output files: at least {len(outputs)}, but the limit is {MAX_OUTPUTS}; {remedy}"
+        )
     moves_metric = {duplicates.MOVES: hashlib.sha256(b"".join(sorted(seen_games))).hexdigest()} if seen_games else {}
     return msgspec.structs.replace(
         result, counts=result.counts | counts, metrics=result.metrics | moves_metric, outputs=tuple(outputs)
@@ -185,22 +191,22 @@ def _collect_rule_outputs(
     for path in files:
         if problem := _output_name_error(str(_published_path(folder, path))):
             if completed:
-                raise NoResult(f"cannot publish output file {path.name!a}: {problem}; choose another name")
+                raise NoUsableResult(f"cannot publish output file {path.name!a}: {problem}; choose another name")
             continue
         counts = {}
         if rule.count or rule.counts:
             if rule.count == "lines" and not completed:
                 truncate_partial_line(path)
             try:
-                counts = {name: count(path, method) for name, method in rule.counts.items()}
-                unit_count = count(path, rule.count) if rule.count else 0
+                counts = {name: count_records(path, method) for name, method in rule.counts.items()}
+                unit_count = count_records(path, rule.count) if rule.count else 0
                 if rule.distinct and completed:
                     unit_count -= _count_duplicate_games(path, rule.distinct, seen_games)
                 if unit_count > 0:
                     counts[rule.unit] = unit_count
-            except Uncountable as error:
+            except RecordCountError as error:
                 if completed:
-                    raise NoResult(f"cannot count the contents of output file {path.name}: {error}") from error
+                    raise NoUsableResult(f"cannot count the contents of output file {path.name}: {error}") from error
                 continue  # The stopped program left this file incomplete. Other files may be complete.
         elif path.stat().st_size == 0:
             continue
@@ -216,7 +222,7 @@ def _count_duplicate_games(path: Path, moves_location: str, seen_games: set[byte
             duplicate_count += game in seen_games
             seen_games.add(game)
     except (ValueError, KeyError, TypeError, sqlite3.Error) as error:
-        raise Uncountable(f"cannot read moves at {moves_location!r}: {error}") from error
+        raise RecordCountError(f"cannot read moves at {moves_location!r}: {error}") from error
     return duplicate_count
 
 
@@ -225,13 +231,13 @@ def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[Outpu
     matched_paths: set[Path] = set()
     matches = []
     for rule in rules:
-        files = [path for path in _matches(folder, rule) if path not in matched_paths]
+        files = [path for path in _files_matching_rule(folder, rule) if path not in matched_paths]
         matched_paths.update(files)
         matches.append((rule, files))
     return matches
 
 
-def _matches(folder: Path, rule: OutputRule) -> list[Path]:
+def _files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
     """Return the regular files that match a rule, excluding symbolic links and paths outside the job directory."""
     root = folder if rule.glob.split("/")[0] in OTHER_DIRS else folder / "out"
     job_root = folder.resolve()
@@ -272,7 +278,7 @@ def _move_to_out(folder: Path, path: Path) -> str:
     return str(relative_path)
 
 
-def _last_match(folder: Path, template: Template) -> tuple[SummaryValues, str]:
+def _last_summary_match(folder: Path, template: Template) -> tuple[SummaryValues, str]:
     """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
     if template.summary:
         pattern = regex.compile(template.summary)
@@ -284,7 +290,7 @@ def _last_match(folder: Path, template: Template) -> tuple[SummaryValues, str]:
     return SummaryValues({}, {}), ""
 
 
-def _with_summary(result: ResultFile, printed: SummaryValues) -> ResultFile:
+def _merge_summary_values(result: ResultFile, printed: SummaryValues) -> ResultFile:
     return msgspec.structs.replace(
         result, counts=printed.counts | result.counts, metrics={**printed.metrics, **result.metrics}
     )
@@ -295,7 +301,7 @@ def _summary_error(summary_values: SummaryValues, result: ResultFile, needed: Co
     for name in sorted(needed):
         if name in summary_values.metrics and name not in result.counts and not result.tally:
             return f"the {name} count {summary_values.metrics[name]!r} is not a whole number"
-    contradiction = summary.contradiction(summary_values.counts)
+    contradiction = summary.describe_count_mismatch(summary_values.counts)
     return f"inconsistent counts: {contradiction}" if contradiction else ""
 
 
@@ -304,7 +310,7 @@ def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
     try:
         return process_control.run_result_command(folder, argv, RESULT_COMMAND_TIMEOUT_S, MAX_RESULT_BYTES)
     except process_control.ResultCommandError as error:
-        raise NoResult(str(error)) from error
+        raise NoUsableResult(str(error)) from error
 
 
 def _parse_command_result(program: str, printed: bytes) -> ResultFile:
@@ -313,4 +319,4 @@ def _parse_command_result(program: str, printed: bytes) -> ResultFile:
             return outcome.decode_result(text)
         except UNDECODABLE as error:
             problem = decoder_errors.explain(error)
-    raise NoResult(f"the result command {program} did not print a valid result: {problem}")
+    raise NoUsableResult(f"the result command {program} did not print a valid result: {problem}")

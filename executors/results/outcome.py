@@ -42,7 +42,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
-from statemachine.tallies import lacks_losses, score_of_counts
+from statemachine.tallies import is_missing_loss_count, score_of_counts
 from statemachine.types import Count, Counts, Id, MatchResult, Short, Tally
 
 MAX_METRICS = 128
@@ -130,7 +130,7 @@ class ResultFile(Struct, frozen=True):
 
 #: Created at import, because the process crashes if threads first use a msgspec type concurrently (see
 #: `prepare_decoders`).
-decode_result = lenient_json.decoder(ResultFile)
+decode_result = lenient_json.create_lenient_decoder(ResultFile)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +156,7 @@ class Failure:
         return FailJob(job.job, job.fence, self.error_class, error, self.exit_code, at_ms)
 
 
-def judge(
+def classify_job_outcome(
     ended: ExitRecord | None,
     result: bytes | None,
     work: Work,
@@ -243,7 +243,7 @@ def may_be_gpu_fault(error_class: str, error: str) -> bool:
     return error_class == "cuda" or (error_class == "user" and _MISUSE.search(error) is not None)
 
 
-def signal_of(ended: ExitRecord) -> int:
+def terminating_signal(ended: ExitRecord) -> int:
     """Return the signal that terminated a program or that its exit code encodes, or 0 if there is none."""
     encoded_signal = ended.code - 128
     return ended.signal or (encoded_signal if encoded_signal in _EXIT_CODE_SIGNALS else 0)
@@ -291,16 +291,18 @@ def _validate_result(
     if result_file.counts.get("games") == 0:
         return no_output("the job reported 0 games; a result must contain at least one game")
     # Skip this check if games are deduplicated: duplicates are left out of `games`, but their results still count.
-    if not any(rule.distinct for rule in template.outputs) and (contradiction := _contradiction(result_file)):
+    if not any(rule.distinct for rule in template.outputs) and (
+        contradiction := _describe_inconsistent_counts(result_file)
+    ):
         return no_output(f"inconsistent counts: {contradiction}; fix the program or the template's `summary` pattern")
     a, b = work.spec.params.get("participant_a", ""), work.spec.params.get("participant_b", "")
     if a and b and not result_file.tally:
-        if lacks_losses(result_file.counts):
+        if is_missing_loss_count(result_file.counts):
             return no_output(
                 f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; "
                 f"{MISSING_LOSSES_ADVICE}"
             )
-        result_file = _with_tally(
+        result_file = _add_match_tally(
             result_file, int(parse_config_key(work.spec.config).get("players", "2")), template.seats_a
         )
     has_match_games = any(t.games for t in result_file.tally)
@@ -317,15 +319,15 @@ def _validate_result(
     return Success(result_file.counts, metrics, result_file.outputs, match, result_file.stopped, exit_code)
 
 
-def _contradiction(value: ResultFile) -> str:
+def _describe_inconsistent_counts(value: ResultFile) -> str:
     """Describe the counts in a result that contradict each other, or return an empty string if they are consistent."""
     tallied_games = sum(tally.games for tally in value.tally)
     if tallied_games > value.counts.get("games", tallied_games):
         return f"{value.counts['games']} games and a tally of {tallied_games}"
-    return summary.contradiction(value.counts)
+    return summary.describe_count_mismatch(value.counts)
 
 
-def _with_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:
+def _add_match_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:
     """Add a tally of player a against player b, built from the program's `wins`, `losses` and `draws` counts.
 
     The counts do not show which games shared an opening, so each game is treated as independent.
@@ -357,7 +359,7 @@ def _format_metric(value: str | int | float | bool | None) -> str:
 
 
 def _classify_failure(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> Failure:
-    description, signal_number = _describe_exit(ended), signal_of(ended)
+    description, signal_number = _describe_exit(ended), terminating_signal(ended)
     error_class = _error_class(ended, template, last_output, notice)
     if error_class == "user" and signal_number and signal_number not in _CRASH_SIGNALS:
         description += UNKNOWN_SENDER
@@ -373,9 +375,9 @@ def _error_class(ended: ExitRecord, template: Template, last_output: str, notice
         return "user" if _NO_PROGRAM.search(ended.error) or "[Errno" not in ended.error else "infrastructure"
     if ended.signal == 0 and (meaning := template.exit_codes.get(ended.code, "verdict")) != "verdict":
         return meaning
-    if template.transient and output_patterns.matches(template.transient, last_output):
+    if template.transient and output_patterns.any_line_matches(template.transient, last_output):
         return "infrastructure"
-    signal_class = class_of_signal(signal_of(ended), notice=notice, out_of_memory=ended.oom)
+    signal_class = class_of_signal(terminating_signal(ended), notice=notice, out_of_memory=ended.oom)
     return _class_of_output(last_output) if signal_class == "user" else signal_class
 
 
@@ -397,7 +399,7 @@ def _describe_exit(ended: ExitRecord) -> str:
         return ended.error
     if ended.oom:
         return "the kernel killed the program because memory ran out"
-    number = signal_of(ended)
+    number = terminating_signal(ended)
     if ended.signal:
         return f"the program was terminated by signal {number} ({_signal_name(number)})"
     return f"the program exited with code {ended.code}" + (f" ({_signal_name(number)})" if number else "")

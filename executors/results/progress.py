@@ -93,7 +93,9 @@ class ProgressReader:
             )
             if match := output_patterns.last_match(pattern, lines, SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text}
-                counts = {name: count for name, text in groups.items() if (count := numbers.count(text)) is not None}
+                counts = {
+                    name: count for name, text in groups.items() if (count := numbers.parse_count(text)) is not None
+                }
                 errors = [_invalid_count_message(k, v, match.string) for k, v in groups.items() if k not in counts]
                 if all(name.endswith(TARGET) for name in counts):
                     self.unread = next(filter(None, errors), "")
@@ -103,7 +105,7 @@ class ProgressReader:
     def _read_new_output(self, path: Path) -> bytes:
         """Return the most recent new output, up to the last complete line or progress bar update."""
         data, start = self._tail(path, newest=True)
-        end = terminal.complete(data)
+        end = terminal.complete_lines_length(data)
         self._read_offsets[path] = start + end
         return data[:end]
 

@@ -27,7 +27,7 @@ def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> 
     has_decimal_comma = any(number.comma for number in parsed.values() if number)
     values = SummaryValues({}, {})
     for name, text in groups.items():
-        number, count = parsed[name], numbers.count(text)
+        number, count = parsed[name], numbers.parse_count(text)
         if count is not None and (name in COUNT_NAMES or name in required):
             values.counts[name] = count
         elif number is None or number.unit or (number.alternative and (has_decimal_comma or "." in text)):
@@ -39,7 +39,7 @@ def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> 
     return values
 
 
-def required_counts(item: AddWork, template: Template) -> frozenset[str]:
+def required_count_names(item: AddWork, template: Template) -> frozenset[str]:
     """Return the names of the counts that must be valid whole numbers if a work item's program prints them."""
     names = {*template.require_counts}
     if item.work_type == "selfplay":
@@ -49,7 +49,7 @@ def required_counts(item: AddWork, template: Template) -> frozenset[str]:
     return frozenset(names)
 
 
-def contradiction(counts: Mapping[str, int]) -> str:
+def describe_count_mismatch(counts: Mapping[str, int]) -> str:
     """Describe the mismatch if wins, draws and losses exceed the number of games. Otherwise return an empty string."""
     results = {name: counts[name] for name in ("wins", "draws", "losses") if name in counts}
     if "games" not in counts or sum(results.values()) <= counts["games"]:

@@ -29,7 +29,7 @@ class BucketContents:
         """Return whether the current cluster has stored metadata for a file."""
         return self.cluster_id in self.metadata.get(digest, ())
 
-    def is_own(self, digest: str) -> bool:
+    def belongs_to_this_cluster(self, digest: str) -> bool:
         """Return whether a file was stored or registered under the current cluster ID."""
         if digest in self.metadata:
             return self.has_own_metadata(digest)

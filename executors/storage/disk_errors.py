@@ -96,13 +96,13 @@ def probe_disk(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskError | None:
             for _ in range(_SQLITE_FILES):
                 open_files.callback(os.close, os.open(probed_path, os.O_RDONLY | os.O_CLOEXEC))
             file = open_files.enter_context(tempfile.TemporaryFile(dir=probed_path))
-            _allocate(file.fileno(), free_bytes)
+            _allocate_file_space(file.fileno(), free_bytes)
         except OSError as error:
             return DiskError(error.errno or 0, probed_path, error.strerror or str(error))
     return None
 
 
-def _allocate(descriptor: int, size: int) -> None:
+def _allocate_file_space(descriptor: int, size: int) -> None:
     """Allocate disk space for an empty file. Raises OSError."""
     if hasattr(os, "posix_fallocate"):
         os.posix_fallocate(descriptor, 0, size)

@@ -30,7 +30,7 @@ Source = Callable[[int], AbstractAsyncContextManager[OffsetStream]]
 ThreadRunner = Callable[..., Awaitable[Any]]
 
 
-class SourceFailed(BlobError):  # noqa: N818
+class TransferInterrupted(BlobError):  # noqa: N818
     """A transfer was interrupted. It is resumed from the same source as long as each attempt makes progress."""
 
 
@@ -86,9 +86,9 @@ class Download:
                     async with source(offset) as (start_offset, chunks):
                         file = file or await self.run(HashedFile, self.path, self.size_bytes)
                         await self.run(file.resume_at, start_offset)
-                        await write_all(chunks, partial(self._write, file), self.run, self.limiter)
+                        await write_stream_chunks(chunks, partial(self._write, file), self.run, self.limiter)
                     return file.digest()
-                except SourceFailed as error:
+                except TransferInterrupted as error:
                     if file is None or file.size_bytes <= offset:
                         raise
                     offset = file.size_bytes
@@ -107,7 +107,7 @@ class Download:
         await self.run(self.path.unlink, missing_ok=True)
 
 
-async def write_all(
+async def write_stream_chunks(
     chunks: AsyncIterator[bytes],
     write: Callable[[bytearray], None],
     run: ThreadRunner,

@@ -28,7 +28,7 @@ from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from executors.storage.download import Download, OffsetStream, Source, response_stream, resume_headers
 from executors.storage.limits import PeerBackoff, RateLimiter
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
 from statemachine.queries import ResolvedInput
 
@@ -45,7 +45,7 @@ MAX_RETRY_DELAY_S = 5.0
 CORRUPT_HOLDER_EXCLUSION_S = 600.0
 
 
-class BusyError(BlobError):
+class HolderBusyError(BlobError):
     """The holder has reached its upload limit."""
 
     def __init__(self, retry_after_s: float) -> None:
@@ -70,7 +70,7 @@ class FetchFailed(BlobError):  # noqa: N818
         self.unreachable = unreachable
 
 
-class NotStored(BlobError):  # noqa: N818
+class NotInObjectStore(BlobError):  # noqa: N818
     """The object store does not have the file."""
 
 
@@ -96,7 +96,7 @@ class ObjectStore(Protocol):
         """List all files and their metadata objects."""
         ...
 
-    async def describe(self, contents: BucketContents, digest: str) -> Orphan:
+    async def describe(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`."""
         ...
 
@@ -130,7 +130,7 @@ class FetchTimeouts:
 
 
 @dataclass
-class Transfers:
+class ArtifactDownloader:
     """Manages all artifact downloads of one node. Use an instance from a single event loop."""
 
     blobs: BlobStore
@@ -212,7 +212,7 @@ class Transfers:
     async def _from_any_source(self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]) -> Path:
         errors: list[str] = []
         try:
-            return await self._from_holders(digest, self._order(digest, holders), errors)
+            return await self._fetch_from_holders(digest, self._order(digest, holders), errors)
         except FetchFailed as error:
             # A busy holder will send the file later, so do not fall back to the object store.
             if error.retry_after_s or not store_nodes:
@@ -222,10 +222,10 @@ class Transfers:
             if path := await self._from_object_store(self.object_store, digest, errors):
                 return path
         elif others := self._order(digest, store_nodes):
-            return await self._from_holders(digest, others, errors)
+            return await self._fetch_from_holders(digest, others, errors)
         raise FetchFailed(_failure_message(digest, errors), unreachable=unreachable)
 
-    async def _from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
+    async def _fetch_from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
         retry_delays_s: list[float] = []
         unreachable: list[str] = []
         busy_holders: list[Holder] = []
@@ -233,13 +233,15 @@ class Transfers:
             if self._excluded_until_s.get((digest, name), 0.0) > self.clock_s():
                 errors.append(f"{name} was skipped because it recently sent a corrupt copy")
                 continue
-            if wait_s := self.backoff.wait_s(name):
+            if wait_s := self.backoff.remaining_backoff_s(name):
                 errors.append(f"{name} was recently unreachable and is skipped for another {wait_s:.0f} s")
                 unreachable.append(name)
                 continue
             try:
-                return await self._from_source(digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"}))
-            except BusyError as error:
+                return await self._download_from_source(
+                    digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"})
+                )
+            except HolderBusyError as error:
                 retry_delays_s.append(error.retry_after_s)
                 busy_holders.append((name, address))
                 errors.append(f"{name}: {error}")
@@ -253,8 +255,8 @@ class Transfers:
             # The only reachable holder declined in favor of unreachable holders. Retry without the spread header.
             ((name, address),) = busy_holders
             try:
-                return await self._from_source(digest, name, partial(self._ask, digest, address, {}))
-            except BusyError:
+                return await self._download_from_source(digest, name, partial(self._ask, digest, address, {}))
+            except HolderBusyError:
                 pass
             except (httpx.HTTPError, BlobError) as error:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
@@ -274,12 +276,12 @@ class Transfers:
         url = f"{address.rstrip('/')}/artifacts/{digest}"
         async with self.http.stream("GET", url, headers={**resume_headers(offset), **headers}) as response:
             if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
-                raise BusyError(_retry_after_s(response))
+                raise HolderBusyError(_retry_after_s(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
                 raise BlobError(f"GET {url} returned HTTP {response.status_code}")
             yield response_stream(response, offset)
 
-    async def _from_source(self, digest: str, name: str, source: Source) -> Path:
+    async def _download_from_source(self, digest: str, name: str, source: Source) -> Path:
         download = self.active_downloads[digest]
         try:
             await download.fetch(digest, source)
@@ -289,15 +291,15 @@ class Transfers:
             self._excluded_until_s[digest, name] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
             self.to_report.set()
             raise
-        await self.blobs.run(self.blobs.add_verified, download.path, digest)
+        await self.blobs.run(self.blobs.add_verified_file, download.path, digest)
         self.backoff.answered(name)
         self.fetched_files += 1
-        return self.blobs.location(digest)
+        return self.blobs.path_for_digest(digest)
 
     async def _from_object_store(self, object_store: ObjectStore, digest: str, errors: list[str]) -> Path | None:
         try:
-            return await self._from_source(digest, object_store.name, partial(object_store.open, digest))
-        except NotStored as error:
+            return await self._download_from_source(digest, object_store.name, partial(object_store.open, digest))
+        except NotInObjectStore as error:
             errors.append(str(error))
             self.absent.add(digest)
             self.to_report.set()

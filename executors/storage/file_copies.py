@@ -17,7 +17,7 @@ from pathlib import Path
 SQLITE_HEADER = b"SQLite format 3\0"
 
 
-class NotInstalled(Exception):  # noqa: N818
+class ProgramNotInstalled(Exception):  # noqa: N818
     """The source tree, Python interpreter or program that a template requires is missing from this machine.
 
     The requirement is met once any of `paths` exists. `paths` is empty if that cannot be checked from this machine.
@@ -36,7 +36,7 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
     """
     if not Path(tree).is_dir():
         text = f"the template's tree {tree} is not a directory on {platform.node()}; install the programs there"
-        raise NotInstalled(text, [tree])
+        raise ProgramNotInstalled(text, [tree])
 
     def ignored(folder: str, names: list[str]) -> list[str]:
         relative_dir = Path(folder).relative_to(tree)
@@ -64,7 +64,7 @@ def link_or_copy_input(source: Path, target: Path) -> None:
     with source.open("rb") as file:
         is_database = file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
     if is_database:
-        _copy(source, target)
+        _copy_file_atomically(source, target)
     else:
         link_or_copy(source, target)
 
@@ -76,10 +76,10 @@ def link_or_copy(source: Path, target: Path) -> None:
     except FileExistsError:
         return
     except OSError:
-        _copy(source, target)
+        _copy_file_atomically(source, target)
 
 
-def _copy(source: Path, target: Path) -> None:
+def _copy_file_atomically(source: Path, target: Path) -> None:
     temporary = target.with_name(target.name + ".partial")
     shutil.copyfile(source, temporary)
     temporary.replace(target)

@@ -43,7 +43,7 @@ class PeerBackoff:
         self._failures.pop(name, None)
         self._until_s.pop(name, None)
 
-    def wait_s(self, name: str) -> float:
+    def remaining_backoff_s(self, name: str) -> float:
         """Return the seconds until `name` may be contacted again, or 0 if it may be contacted now."""
         return max(0.0, self._until_s.get(name, 0.0) - self._clock_s())
 
@@ -108,16 +108,16 @@ class UploadLimiter:
         self.sent_bytes = 0
 
     @property
-    def sending(self) -> int:
+    def active_upload_count(self) -> int:
         """The number of uploads in progress."""
         return self._sending.total()
 
-    def admits(self, digest: str, size_bytes: int, others: int, rules: Artifacts, *, spread: bool) -> bool:
+    def can_start_upload(self, digest: str, size_bytes: int, others: int, rules: Artifacts, *, spread: bool) -> bool:
         """Return whether an upload may start. `others` is the number of other live nodes that store the file.
 
         If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
         """
-        allowed = self.sending < rules.uploads_per_holder and not (
+        allowed = self.active_upload_count < rules.uploads_per_holder and not (
             spread and self._has_sent_share(digest, size_bytes, others, rules)
         )
         self.refused += not allowed

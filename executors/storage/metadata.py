@@ -26,7 +26,7 @@ class ArtifactMetadata(Struct, frozen=True):
     format: int = FORMAT
 
 
-class Orphan(Struct, frozen=True):
+class OrphanedCopy(Struct, frozen=True):
     """One copy of a file that another cluster stored and that this cluster does not list."""
 
     digest: str

@@ -18,7 +18,7 @@ from pathlib import Path
 from executors.storage import metadata
 from executors.storage.durable_files import sync_directory, write_atomically
 from executors.storage.file_copies import link_or_copy
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.store import BlobStore, metadata_path
 
 _DIGEST = re.compile(r"[0-9a-f]{64}")
@@ -42,7 +42,7 @@ class StoreOwnership:
         write_atomically(self._owner_file, cluster_id.encode())
         sync_directory(self._blobs.root)
 
-    def inherit(self, previous_id: str, cluster_id: str) -> None:
+    def record_owner_before_join(self, previous_id: str, cluster_id: str) -> None:
         """Record the store's owner before the node joins `cluster_id`. `previous_id` is the node's previous cluster."""
         if not self._owner_file.exists():
             self.set_owner(previous_id)
@@ -52,8 +52,8 @@ class StoreOwnership:
 
     def write_metadata(self, digest: str, record: ArtifactMetadata) -> None:
         """Write a stored file's metadata next to it, unless identical metadata is already there."""
-        path, content = metadata_path(self._blobs.location(digest)), metadata.encode(record)
-        if self._blobs.path(digest) is None or _read(path) == content:
+        path, content = metadata_path(self._blobs.path_for_digest(digest)), metadata.encode(record)
+        if self._blobs.path(digest) is None or _read_bytes_if_present(path) == content:
             return
         if record.model is not None:
             write_atomically(path, content)
@@ -67,7 +67,7 @@ class StoreOwnership:
         owner = self.owner()
 
         def is_foreign(digest: str) -> bool:
-            record = _metadata_of(self._blobs.location(digest))
+            record = _read_file_metadata(self._blobs.path_for_digest(digest))
             if record is not None and record.cluster_id != cluster_id:
                 return True
             return record is None and owner != cluster_id and digest not in self._blobs.awaiting_metadata
@@ -79,27 +79,27 @@ class StoreOwnership:
         owner, directory = self.owner(), self._blobs.orphans
         directory.mkdir(exist_ok=True)
         for digest in digests:
-            source, target = metadata_path(self._blobs.location(digest)), metadata_path(directory / digest)
+            source, target = metadata_path(self._blobs.path_for_digest(digest)), metadata_path(directory / digest)
             # The metadata exists in both places until the file has moved, so that a crash cannot separate them.
             if source.exists():
                 target.unlink(missing_ok=True)
                 link_or_copy(source, target)
             elif not target.exists():
                 target.write_bytes(metadata.encode(ArtifactMetadata(owner)))
-            self._blobs.move_out(digest, directory / digest)
+            self._blobs.move_out_of_store(digest, directory / digest)
         sync_directory(directory)
         sync_directory(self._blobs.root)
 
     def restore_orphans(self, digests: Iterable[str]) -> None:
         """Move orphans that the cluster now lists back into the store."""
         for digest in digests:
-            self._blobs.move_in(self._blobs.orphans / digest, digest)
+            self._blobs.move_into_store(self._blobs.orphans / digest, digest)
             self.purge([digest])
 
     def purge(self, digests: Iterable[str]) -> None:
         """Delete orphans and their metadata."""
         for digest in digests:
-            path = self._blobs.orphans / self._blobs.location(digest).name
+            path = self._blobs.orphans / self._blobs.path_for_digest(digest).name
             path.unlink(missing_ok=True)
             metadata_path(path).unlink(missing_ok=True)
 
@@ -109,26 +109,26 @@ class StoreOwnership:
         names = (path.name for path in directory.iterdir()) if directory.is_dir() else ()
         return set(filter(_DIGEST.fullmatch, names))
 
-    def describe(self, digests: Iterable[str]) -> list[Orphan]:
+    def describe(self, digests: Iterable[str]) -> list[OrphanedCopy]:
         """Return the size and metadata of each given orphan that still exists."""
         orphans = []
         for digest in digests:
             path = self._blobs.orphans / digest
-            record = _metadata_of(path) or ArtifactMetadata("")
+            record = _read_file_metadata(path) or ArtifactMetadata("")
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
                 status = path.stat()
                 file_format = "" if record.artifact else metadata.detect_format(file.read(metadata.HEAD_BYTES))
-                orphans.append(Orphan(digest, status.st_size, int(status.st_mtime * 1000), record, file_format))
+                orphans.append(OrphanedCopy(digest, status.st_size, int(status.st_mtime * 1000), record, file_format))
         return orphans
 
 
-def _read(path: Path) -> bytes | None:
+def _read_bytes_if_present(path: Path) -> bytes | None:
     try:
         return path.read_bytes()
     except FileNotFoundError:
         return None
 
 
-def _metadata_of(file: Path) -> ArtifactMetadata | None:
-    content = _read(metadata_path(file))
+def _read_file_metadata(file: Path) -> ArtifactMetadata | None:
+    content = _read_bytes_if_present(metadata_path(file))
     return None if content is None else metadata.decode(content)

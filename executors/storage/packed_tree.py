@@ -22,7 +22,7 @@ _FIXED_MTIME_S = 946_684_800
 _CHUNK_BYTES = 1024 * 1024
 
 
-class BadTree(Exception):  # noqa: N818
+class TreeArchiveError(Exception):
     """Files cannot be packed or unpacked. The message gives the reason."""
 
 
@@ -35,23 +35,23 @@ def pack(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
     with gzip.GzipFile("", "wb", 3, file, mtime=0) as packed:  # noqa: SIM117 - close the tar before the gzip stream
         with tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar:
             for path in sorted(set(paths)):
-                _add(tar, root, path)
+                _add_archive_entry(tar, root, path)
 
 
-def _add(tar: tarfile.TarFile, root: Path, path: str) -> None:
+def _add_archive_entry(tar: tarfile.TarFile, root: Path, path: str) -> None:
     member, source = tarfile.TarInfo(path), root / path
     member.mtime = _FIXED_MTIME_S
     if source.is_symlink():
         link_target = source.readlink()
-        if points_outside(root, source):
-            raise BadTree(f"{path} is a link to {link_target}, which is outside of {root}")
+        if link_escapes_root(root, source):
+            raise TreeArchiveError(f"{path} is a link to {link_target}, which is outside of {root}")
         if link_target.is_absolute():
             link_target = Path(os.path.relpath(os.path.realpath(source), os.path.realpath(source.parent)))
         member.type, member.linkname = tarfile.SYMTYPE, str(link_target)
         tar.addfile(member)
         return
     if not source.is_file():
-        raise BadTree(f"{path} is neither a file nor a link")
+        raise TreeArchiveError(f"{path} is neither a file nor a link")
     with source.open("rb") as content:
         file_stat = os.fstat(content.fileno())
         member.size, member.mode = file_stat.st_size, 0o755 if file_stat.st_mode & 0o100 else 0o644
@@ -66,21 +66,23 @@ def unpack(packed: Path, folder: Path) -> None:
     folder.mkdir(parents=True)
     try:
         with tarfile.open(packed, "r|gz") as tar:
-            _unpack(tar, folder)
+            _extract_members(tar, folder)
     except (tarfile.TarError, zlib.error, EOFError, ValueError, FileExistsError, NotADirectoryError) as error:
         remove_tree(folder)
-        raise BadTree(f"{packed.name} is corrupt or is not a project archive: {error}") from error
+        raise TreeArchiveError(f"{packed.name} is corrupt or is not a project archive: {error}") from error
     except BaseException:
         remove_tree(folder)
         raise
 
 
-def _unpack(tar: tarfile.TarFile, folder: Path) -> None:
+def _extract_members(tar: tarfile.TarFile, folder: Path) -> None:
     links = []
     for member in tar:
         path = PurePosixPath(member.name)
         if path.is_absolute() or ".." in path.parts or not path.parts:
-            raise BadTree(f"the archive entry {member.name!r} is not a relative path inside the target directory")
+            raise TreeArchiveError(
+                f"the archive entry {member.name!r} is not a relative path inside the target directory"
+            )
         target = folder / path
         target.parent.mkdir(parents=True, exist_ok=True)
         if member.issym():
@@ -88,7 +90,7 @@ def _unpack(tar: tarfile.TarFile, folder: Path) -> None:
             continue
         content = tar.extractfile(member) if member.isreg() else None
         if content is None:
-            raise BadTree(f"the archive entry {member.name!r} is neither a file nor a link")
+            raise TreeArchiveError(f"the archive entry {member.name!r} is neither a file nor a link")
         target.touch(0o755 if member.mode & 0o100 else 0o644, exist_ok=False)
         with content, target.open("wb") as file:
             shutil.copyfileobj(content, file, _CHUNK_BYTES)
@@ -96,11 +98,13 @@ def _unpack(tar: tarfile.TarFile, folder: Path) -> None:
     for target, link_target in links:
         target.symlink_to(link_target)
     for target, link_target in links:
-        if points_outside(folder, target):
-            raise BadTree(f"{target.relative_to(folder)} is a link to {link_target}, which is outside the archive")
+        if link_escapes_root(folder, target):
+            raise TreeArchiveError(
+                f"{target.relative_to(folder)} is a link to {link_target}, which is outside the archive"
+            )
 
 
-def points_outside(root: Path, link: Path) -> bool:
+def link_escapes_root(root: Path, link: Path) -> bool:
     """Return whether a link resolves to a location outside `root`, following any intermediate links."""
     real_root = os.path.realpath(root)
     return os.path.commonpath([real_root, os.path.realpath(link)]) != real_root

@@ -31,7 +31,7 @@ from weakref import WeakValueDictionary
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.file_copies import link_or_copy
-from executors.threads import on_thread
+from executors.threads import run_in_thread_pool
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -120,7 +120,7 @@ class BlobWriter(HashedFile):
             self.abandon()
             raise WrongDigest(f"digest mismatch: expected {expected}, got {digest}; send the file again")
         self.close()
-        self._store.add_verified(self.path, digest)
+        self._store.add_verified_file(self.path, digest)
         return digest
 
     def abandon(self) -> None:
@@ -156,9 +156,9 @@ class BlobStore:
 
     async def run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a blocking call on the store's threads."""
-        return await on_thread(self.pool, call, *args, **kwargs)
+        return await run_in_thread_pool(self.pool, call, *args, **kwargs)
 
-    def location(self, digest: str) -> Path:
+    def path_for_digest(self, digest: str) -> Path:
         """Return the path for a digest, whether or not the file exists. Raises ValueError if the digest is invalid."""
         if len(digest) != 64 or not set(digest) <= _HEX:
             raise ValueError(f"{digest!r} is not a valid SHA-256 digest (expected 64 lower-case hex digits)")
@@ -166,7 +166,7 @@ class BlobStore:
 
     def path(self, digest: str) -> Path | None:
         """Return the path of a stored file, or None if the store does not have the file."""
-        path = self.location(digest)
+        path = self.path_for_digest(digest)
         return path if path.is_file() else None
 
     def touch(self, digest: str) -> Path | None:
@@ -180,7 +180,7 @@ class BlobStore:
     def stored(self) -> list[StoredFile]:
         """Scan the store and return all files."""
         files = []
-        for path in self._files():
+        for path in self._iter_stored_paths():
             with contextlib.suppress(FileNotFoundError):
                 file_stat = path.stat()
                 files.append(StoredFile(path.name, file_stat.st_size, file_stat.st_mtime))
@@ -188,7 +188,7 @@ class BlobStore:
 
     def digests(self) -> set[str]:
         """Scan the store and return the digests of all files."""
-        return {path.name for path in self._files()}
+        return {path.name for path in self._iter_stored_paths()}
 
     def used_bytes(self) -> int:
         """Scan the store and return the total size of all files, including partial files and orphans."""
@@ -199,7 +199,7 @@ class BlobStore:
         self.taken_bytes = other_bytes + sum(file.size_bytes for file in self.stored())
         return self.taken_bytes
 
-    def _files(self) -> Iterator[Path]:
+    def _iter_stored_paths(self) -> Iterator[Path]:
         return (f for d in self.root.iterdir() if len(d.name) == 2 for f in d.iterdir() if len(f.name) == 64)
 
     def writer(self, most: int | None = None) -> BlobWriter:
@@ -222,28 +222,28 @@ class BlobStore:
         with source.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
             size = os.fstat(file.fileno()).st_size
-            if not self._reuse(digest):
+            if not self._reuse_existing_file(digest):
                 partial = self.partial / f"adopt-{digest}-{os.getpid()}-{time.monotonic_ns()}"
                 link_or_copy(source, partial)
-                self.add_verified(partial, digest)
+                self.add_verified_file(partial, digest)
         return digest, size
 
-    def _reuse(self, digest: str) -> bool:
+    def _reuse_existing_file(self, digest: str) -> bool:
         """Return whether the store already has the file, and cancel any pending deletion of it."""
         with self._namespace_lock:
             self._deleting.discard(digest)
             try:
-                self.location(digest).chmod(0o444)  # Updates the ctime, which `sweep` uses as the file's age.
+                self.path_for_digest(digest).chmod(0o444)  # Updates the ctime, which `sweep` uses as the file's age.
             except FileNotFoundError:
                 return False
             self.awaiting_metadata.add(digest)
             return self.touch(digest) is not None
 
-    def add_verified(self, partial: Path, digest: str) -> None:
+    def add_verified_file(self, partial: Path, digest: str) -> None:
         """Sync a verified partial file and move it to its final name."""
         with partial.open("rb") as file:
             sync_descriptor(file.fileno())
-        final = self.location(digest)
+        final = self.path_for_digest(digest)
         partial.chmod(0o444)
         if not final.parent.is_dir():
             final.parent.mkdir(exist_ok=True)
@@ -276,7 +276,7 @@ class BlobStore:
             return True
 
     def _unlink(self, digest: str) -> None:
-        path = self.location(digest)
+        path = self.path_for_digest(digest)
         with contextlib.suppress(FileNotFoundError):
             size_bytes = path.stat().st_size
             path.unlink()
@@ -284,12 +284,12 @@ class BlobStore:
         metadata_path(path).unlink(missing_ok=True)
         self.awaiting_metadata.discard(digest)
 
-    def move_in(self, source: Path, digest: str) -> None:
+    def move_into_store(self, source: Path, digest: str) -> None:
         """Move a file and its metadata into the store, unless the store has the file or `source` is gone.
 
         Nothing is flushed: after a crash the file is in one of the two places.
         """
-        final = self.location(digest)
+        final = self.path_for_digest(digest)
         final.parent.mkdir(exist_ok=True)
         with self._namespace_lock, contextlib.suppress(FileNotFoundError):
             if not final.exists():
@@ -298,12 +298,12 @@ class BlobStore:
                 self.awaiting_metadata.add(digest)
                 metadata_path(source).replace(metadata_path(final))
 
-    def move_out(self, digest: str, target: Path) -> None:
+    def move_out_of_store(self, digest: str, target: Path) -> None:
         """Move a file out of the store, and delete its metadata."""
         with self._namespace_lock:
             with contextlib.suppress(FileNotFoundError):
-                self.location(digest).replace(target)
-            metadata_path(self.location(digest)).unlink(missing_ok=True)
+                self.path_for_digest(digest).replace(target)
+            metadata_path(self.path_for_digest(digest)).unlink(missing_ok=True)
             self.awaiting_metadata.discard(digest)
 
     def cancel_delete(self, digest: str) -> None:
@@ -316,15 +316,15 @@ class BlobStore:
         quarantine_path = self._quarantine / f"{digest}-{time.time_ns()}"
         try:
             with self._namespace_lock:
-                self.location(digest).rename(quarantine_path)
+                self.path_for_digest(digest).rename(quarantine_path)
         except FileNotFoundError:
             return None
-        sync_directory(self.location(digest).parent)
+        sync_directory(self.path_for_digest(digest).parent)
         os.utime(quarantine_path)
         return quarantine_path
 
     @contextmanager
-    def pinned(self, digests: Collection[str]) -> Iterator[None]:
+    def pin_files(self, digests: Collection[str]) -> Iterator[None]:
         """Protect files from `sweep` and eviction until the block ends."""
         with self._namespace_lock:
             self._pins.update(digests)
@@ -334,9 +334,13 @@ class BlobStore:
             with self._namespace_lock:
                 self._pins.subtract(digests)
 
-    def unreferenced(self, named: Collection[str], min_age_s: float) -> list[str]:
+    def find_unreferenced_digests(self, named: Collection[str], min_age_s: float) -> list[str]:
         """Return the digests of unpinned files that are not in `named` and are older than `min_age_s`. Blocks."""
-        return [path.name for path in self._files() if path.name not in named and self._is_deletable(path, min_age_s)]
+        return [
+            path.name
+            for path in self._iter_stored_paths()
+            if path.name not in named and self._is_deletable(path, min_age_s)
+        ]
 
     def _is_deletable(self, path: Path, min_age_s: float) -> bool:
         with contextlib.suppress(FileNotFoundError):
@@ -344,7 +348,7 @@ class BlobStore:
         return False
 
     def sweep(self, unreferenced: Collection[str], min_age_s: float) -> list[str]:
-        """Delete the files in `unreferenced` that are still unpinned and older than `min_age_s`. Blocks.
+        """Delete the files in `find_unreferenced_digests` that are still unpinned and older than `min_age_s`. Blocks.
 
         Old partial files, old quarantined files and metadata without a file are also deleted. Return the deleted
         digests.
@@ -352,7 +356,7 @@ class BlobStore:
         deleted, now = [], time.time()
         for digest in unreferenced:
             with self._namespace_lock:
-                if self._is_deletable(self.location(digest), min_age_s):
+                if self._is_deletable(self.path_for_digest(digest), min_age_s):
                     self._unlink(digest)
                     deleted.append(digest)
         for path in self.root.glob("??/*.json"):

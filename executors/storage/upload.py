@@ -15,11 +15,11 @@ import httpx
 import msgspec
 from msgspec import Struct
 
-from executors.storage.download import write_all
+from executors.storage.download import write_stream_chunks
 from executors.storage.durable_files import sha256_of
-from executors.storage.fetch import Transfers
+from executors.storage.fetch import ArtifactDownloader
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
-from statemachine.artifacts.replication import Copy
+from statemachine.artifacts.replication import PlannedCopy
 from statemachine.errors import UNDECODABLE
 
 #: The number of bytes per request, which is the most that must be resent if a proxied connection breaks.
@@ -44,10 +44,10 @@ class UploadProgress(Struct, frozen=True):
 class Uploader:
     """Uploads files to other nodes. Use an instance from a single event loop."""
 
-    def __init__(self, transfers: Transfers) -> None:
+    def __init__(self, transfers: ArtifactDownloader) -> None:
         self._transfers = transfers
 
-    async def send(self, path: Path, copy: Copy) -> None:
+    async def send(self, path: Path, copy: PlannedCopy) -> None:
         """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
         Raises UploadFailed and OSError.
@@ -55,7 +55,7 @@ class Uploader:
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         backoff = self._transfers.backoff
         try:
-            await self._send(path, url, copy)
+            await self._send_chunks(path, url, copy)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             backoff.failed(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
@@ -64,9 +64,9 @@ class Uploader:
             raise
         backoff.answered(copy.target)
 
-    async def _send(self, path: Path, url: str, copy: Copy) -> None:
+    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy) -> None:
         http = self._transfers.http
-        progress = self._read(await http.get(f"{url}/upload"), url)
+        progress = self._decode_upload_progress(await http.get(f"{url}/upload"), url)
         stalled_attempts = 0
         while not progress.stored:
             if progress.received_bytes > copy.size_bytes or stalled_attempts >= MAX_STALLED_ATTEMPTS:
@@ -81,13 +81,14 @@ class Uploader:
             response = await http.put(url, content=data, headers=headers)
             if response.status_code == httpx.codes.CONFLICT:
                 response = await http.get(f"{url}/upload")
-            progress = self._read(response, url)
+            progress = self._decode_upload_progress(response, url)
             stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= previous.received_bytes else 0
 
-    def _read(self, response: httpx.Response, url: str) -> UploadProgress:
+    def _decode_upload_progress(self, response: httpx.Response, url: str) -> UploadProgress:
         if response.status_code not in (200, 201, 202):
             raise UploadFailed(
-                f"{response.request.method} {url} returned HTTP {response.status_code}: {_detail(response)}"
+                f"{response.request.method} {url} returned HTTP {response.status_code}: "
+                f"{_response_error_detail(response)}"
             )
         if response.status_code == 201:
             return UploadProgress(0, True)
@@ -105,7 +106,7 @@ class Uploader:
         return await self._transfers.blobs.run(read)
 
 
-def _detail(response: httpx.Response) -> str:
+def _response_error_detail(response: httpx.Response) -> str:
     try:
         return str(msgspec.json.decode(response.content).get("detail", ""))[:300]
     except (*UNDECODABLE, AttributeError):
@@ -139,7 +140,7 @@ class UploadReceiver:
 
     def received(self, digest: str, sender: str) -> int:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
-        path = self._path(digest, sender)
+        path = self._partial_file_path(digest, sender)
         return path.stat().st_size if path.exists() else 0
 
     def check_quota(self, size_bytes: int) -> None:
@@ -158,7 +159,7 @@ class UploadReceiver:
         If the connection breaks, the bytes received until then are kept. Raises WrongOffset, UploadBusy, QuotaExceeded,
         FileTooLarge, WrongDigest and OSError.
         """
-        path = self._path(digest, sender)
+        path = self._partial_file_path(digest, sender)
         active_uploads = self._writing | await self._blobs.run(self._recent_uploads)
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
@@ -168,10 +169,10 @@ class UploadReceiver:
             if start != received_bytes:
                 raise WrongOffset(received_bytes)
             self.check_quota(size_bytes - received_bytes)
-            received_bytes = await self._append(path, size_bytes, body)
+            received_bytes = await self._append_chunk(path, size_bytes, body)
             if received_bytes < size_bytes:
                 return received_bytes, False
-            await self._blobs.run(self._finish, path, digest)
+            await self._blobs.run(self._verify_and_store, path, digest)
             return received_bytes, True
         finally:
             self._writing.discard(path)
@@ -185,7 +186,7 @@ class UploadReceiver:
                     paths.add(path)
         return paths
 
-    async def _append(self, path: Path, size_bytes: int, body: AsyncIterator[bytes]) -> int:
+    async def _append_chunk(self, path: Path, size_bytes: int, body: AsyncIterator[bytes]) -> int:
         def write(data: bytearray) -> None:
             if file.tell() + len(data) > size_bytes:
                 raise FileTooLarge(f"the upload exceeds its declared size of {size_bytes} bytes")
@@ -193,20 +194,20 @@ class UploadReceiver:
 
         file = await self._blobs.run(path.open, "ab")
         try:
-            await write_all(body, write, self._blobs.run)
+            await write_stream_chunks(body, write, self._blobs.run)
         finally:
             await self._blobs.run(file.close)
         return path.stat().st_size
 
-    def _finish(self, path: Path, digest: str) -> None:
+    def _verify_and_store(self, path: Path, digest: str) -> None:
         actual = sha256_of(path)
         if actual != digest:
             path.unlink(missing_ok=True)
             raise WrongDigest(f"digest mismatch: expected {digest}, got {actual}; send the file again")
-        self._blobs.add_verified(path, digest)
+        self._blobs.add_verified_file(path, digest)
 
-    def _path(self, digest: str, sender: str) -> Path:
-        self._blobs.location(digest)  # Raises ValueError if the digest is invalid.
+    def _partial_file_path(self, digest: str, sender: str) -> Path:
+        self._blobs.path_for_digest(digest)  # Raises ValueError if the digest is invalid.
         # Use one file per sender, so that a sender cannot corrupt another sender's upload.
         tag = hashlib.blake2b(sender.encode(), digest_size=6).hexdigest()
         return self._blobs.partial / f"push-{digest}-{tag}"

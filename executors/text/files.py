@@ -67,30 +67,30 @@ def has_byte_order_mark(data: bytes) -> bool:
     return data.startswith(tuple(_BYTE_ORDER_MARKS))
 
 
-class BadText(ValueError):  # noqa: N818
+class InvalidTextError(ValueError):
     """A text cannot be decoded or parsed. The message gives the location and the fix."""
 
 
 def read(path: Path) -> str:
     """Read and decode a text file. Raises OSError and BadText."""
-    return decode(path.read_bytes())
+    return decode_text(path.read_bytes())
 
 
-def encoding_of(data: bytes) -> str:
+def detect_encoding(data: bytes) -> str:
     """Detect a text's encoding from its first bytes."""
     marked = next((name for mark, name in _BYTE_ORDER_MARKS.items() if data.startswith(mark)), "")
     return marked or next((name for name, pattern in _UNMARKED.items() if pattern.match(data)), "utf-8")
 
 
-def decode(data: bytes, errors: str = "strict") -> str:
+def decode_text(data: bytes, errors: str = "strict") -> str:
     """Decode bytes and normalize line endings. Raises BadText on invalid bytes unless `errors` tolerates them."""
-    encoding = encoding_of(data)
+    encoding = detect_encoding(data)
     try:
         text = data.decode(encoding, errors)
     except UnicodeDecodeError as error:
         valid_prefix = error.object[: error.start].decode(encoding, "replace")
         name = encoding[:6].rstrip("-").upper()
-        raise BadText(
+        raise InvalidTextError(
             f"{_format_location(valid_prefix, len(valid_prefix))} is not valid {name}; save the file as UTF-8"
         ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
@@ -104,19 +104,19 @@ def parse_json(text: str) -> Any:
 def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
     """Parse a sequence of JSON values, which need not be one per line. Raises BadText."""
     try:
-        return list(_values(text, most))
+        return list(_parse_json_values(text, most))
     except json.JSONDecodeError as error:
         _raise_parse_error(text, error.pos, error.msg, "JSON")
     except RecursionError:
-        raise BadText("brackets are nested too deeply") from None
-    except BadText:
+        raise InvalidTextError("brackets are nested too deeply") from None
+    except InvalidTextError:
         raise
     except ValueError:
-        raise BadText("a number has too many digits") from None
+        raise InvalidTextError("a number has too many digits") from None
 
 
-def _values(text: str, max_values: int | None) -> Iterator[Any]:
-    decoder = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_reject_constant)
+def _parse_json_values(text: str, max_values: int | None) -> Iterator[Any]:
+    decoder = json.JSONDecoder(object_pairs_hook=_build_json_object, parse_constant=_reject_constant)
     position = count = 0
     while position < len(text) or not count:
         if count == max_values:
@@ -133,16 +133,16 @@ def _count_whitespace(text: str, position: int) -> int:
     return len(match[0]) if match else 0
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_json_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     members: dict[str, Any] = {}
     for name, value in pairs:
         if members.setdefault(name, value) != value:
-            raise BadText(f"the key {name!r} appears twice in one object with different values; remove one")
+            raise InvalidTextError(f"the key {name!r} appears twice in one object with different values; remove one")
     return members
 
 
 def _reject_constant(word: str) -> NoReturn:
-    raise BadText(f"{word} is not a valid JSON number")
+    raise InvalidTextError(f"{word} is not a valid JSON number")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
@@ -150,7 +150,7 @@ def parse_toml(text: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except RecursionError:
-        raise BadText("brackets are nested too deeply") from None
+        raise InvalidTextError("brackets are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
         message, _, location = str(error).removesuffix(")").rpartition(" (at ")
         line, column = map(int, match.groups()) if (match := _TOML_PLACE.fullmatch(location)) else (0, 0)
@@ -161,8 +161,8 @@ def parse_toml(text: str) -> dict[str, Any]:
 def _raise_parse_error(text: str, position: int, message: str, file_format: str) -> NoReturn:
     """Raise BadText with the location and the likely cause of a parser error."""
     if not text.strip():
-        raise BadText("the input is empty")
-    cause = _explain_mistake(text, position, file_format)
+        raise InvalidTextError("the input is empty")
+    cause = _explain_syntax_mistake(text, position, file_format)
     if not cause:
         cause = _PARSER_MESSAGES.get(message, message[:1].lower() + message[1:])
         line = text[text.rfind("\n", 0, position) + 1 :].partition("\n")[0]
@@ -178,10 +178,10 @@ def _raise_parse_error(text: str, position: int, message: str, file_format: str)
             cause += (
                 f" (the typographic quote in column {quote_column} does not delimit a string; use a straight quote)"
             )
-    raise BadText(f"{_format_location(text, position)}: {cause}")
+    raise InvalidTextError(f"{_format_location(text, position)}: {cause}")
 
 
-def _explain_mistake(text: str, position: int, file_format: str) -> str:
+def _explain_syntax_mistake(text: str, position: int, file_format: str) -> str:
     """Return an explanation of a common mistake at this position, or an empty string if none is recognized."""
     character = text[position : position + 1]
     if not character.isascii():

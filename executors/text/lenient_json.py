@@ -25,7 +25,7 @@ METRICS = "metrics"
 COUNTS = ("counts", "total")
 
 
-def decoder(kind: type[T]) -> Callable[[bytes], T]:
+def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
     """Return a function that decodes lenient JSON into `kind`. The function raises msgspec errors (`UNDECODABLE`)."""
     decode = msgspec.json.Decoder(kind).decode
 
@@ -34,7 +34,7 @@ def decoder(kind: type[T]) -> Callable[[bytes], T]:
             return decode(data)
         except UNDECODABLE:
             try:
-                value = json.loads(text_files.decode(data, "surrogatepass"))
+                value = json.loads(text_files.decode_text(data, "surrogatepass"))
             except (ValueError, RecursionError):
                 value = None
             if value is None:
@@ -55,15 +55,15 @@ def _convert_counts(value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     return {
-        key: {name: _count(text) for name, text in inner.items()}
+        key: {name: _parse_count_or_keep(text) for name, text in inner.items()}
         if key in COUNTS and isinstance(inner, dict)
         else _convert_counts(inner)
         for key, inner in value.items()
     }
 
 
-def _count(value: Any) -> Any:
-    count = numbers.count(value) if isinstance(value, str) else None
+def _parse_count_or_keep(value: Any) -> Any:
+    count = numbers.parse_count(value) if isinstance(value, str) else None
     return value if count is None else count
 
 
@@ -78,10 +78,10 @@ def _invalid_count_detail(value: Any) -> str:
 
 def dumps(value: Any, *, whole: bool = False, indent: int | None = None) -> bytes:
     """Encode a value as JSON, with NaN and Infinity as strings. If `whole` is set, counts such as 3.0 become 3."""
-    return json.dumps(_sanitize(value, whole), allow_nan=False, indent=indent).encode()
+    return json.dumps(_sanitize_numbers(value, whole), allow_nan=False, indent=indent).encode()
 
 
-def _sanitize(value: Any, whole: bool) -> Any:
+def _sanitize_numbers(value: Any, whole: bool) -> Any:
     match value:
         case float():
             if not math.isfinite(value):
@@ -90,7 +90,7 @@ def _sanitize(value: Any, whole: bool) -> Any:
         case str():
             return value.encode("utf-8", "replace").decode()
         case Mapping():
-            return {_sanitize(k, False): _sanitize(v, whole and k != METRICS) for k, v in value.items()}
+            return {_sanitize_numbers(k, False): _sanitize_numbers(v, whole and k != METRICS) for k, v in value.items()}
         case list() | tuple():
-            return [_sanitize(item, whole) for item in value]
+            return [_sanitize_numbers(item, whole) for item in value]
     return value

@@ -1,7 +1,8 @@
 """Parses numbers in the formats that people and programs use, such as 0,7134 or 12,345 or 12.5k or 85 % or 1e-05.
 
 A comma is a thousands separator if it separates groups of three digits, and a decimal separator otherwise. So 12,345 is
-an integer, while 1,25 and 0,713 are not. `value`, which also accepts fractions, rejects 1,234 as ambiguous.
+an integer, while 1,25 and 0,713 are not. `parse_finite_number`, which also accepts fractions, rejects 1,234 as
+ambiguous.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _NUMBER = re.compile(
 )
 
 
-class Number(NamedTuple):
+class ParsedNumber(NamedTuple):
     """A number parsed from text."""
 
     #: The number in Python and JSON notation, without its unit. Text already in that notation is unchanged.
@@ -49,30 +50,32 @@ class Number(NamedTuple):
     comma: bool = False
 
     @property
-    def exact(self) -> Decimal:
+    def exact_value(self) -> Decimal:
         """The exact value, multiplied by the unit's factor."""
         return Decimal(self.digits) * UNITS[self.unit]
 
 
-def read(text: str) -> Number | None:
+def read(text: str) -> ParsedNumber | None:
     """Parse a whole string as a number, ignoring one trailing punctuation mark. Return None if it is not a number."""
     match = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
     if match is None:
         return None
     sign, unit = _to_ascii(match["sign"]), match["unit"]
     if match["other"]:
-        return Number(sign + match["other"], unit)
+        return ParsedNumber(sign + match["other"], unit)
     thousands, separator, fraction = match["thousands"], match["mark"], match["part"]
     if thousands and (separator != "." or fraction is not None or thousands.count(".") > 1):
         integer_part = sign + _to_ascii(thousands.replace(separator, ""))
         if fraction:
-            return Number(f"{integer_part}.{_to_ascii(fraction)}", unit, comma=match["point"] == ",")
+            return ParsedNumber(f"{integer_part}.{_to_ascii(fraction)}", unit, comma=match["point"] == ",")
         if separator == ",":
-            return Number(integer_part, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", "."))
-        return Number(integer_part, unit, "a version or an address" if separator == "." else "")
+            return ParsedNumber(
+                integer_part, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", ".")
+            )
+        return ParsedNumber(integer_part, unit, "a version or an address" if separator == "." else "")
     mantissa = (match["plain"] or thousands).removesuffix(",")
     exponent = f"e{_to_ascii(match['exponent'])}" if match["exponent"] else ""
-    return Number(sign + _to_ascii(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
+    return ParsedNumber(sign + _to_ascii(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
 
 
 def _to_ascii(part: str) -> str:
@@ -82,18 +85,23 @@ def _to_ascii(part: str) -> str:
     return "".join("-" if character in _MINUS else str(unicodedata.decimal(character, character)) for character in part)
 
 
-def count(text: str) -> int | None:
+def parse_count(text: str) -> int | None:
     """Parse a count such as 12,345 or 12.5k or 1e+06. Return None unless it is an integer from 0 to `MAX_COUNT`.
 
     A percentage is never a count, because 55 % of the games does not mean 55 games.
     """
     number = read(text)
-    if number is None or number.unit == "%" or not (exact := number.exact).is_finite() or not 0 <= exact <= MAX_COUNT:
+    if (
+        number is None
+        or number.unit == "%"
+        or not (exact := number.exact_value).is_finite()
+        or not 0 <= exact <= MAX_COUNT
+    ):
         return None
     return int(exact) if exact == exact.to_integral_value() else None
 
 
-def value(text: str, *, percent: bool = False) -> int | float:
+def parse_finite_number(text: str, *, percent: bool = False) -> int | float:
     """Parse a finite number. Raises ValueError with a message that follows the value, such as "is not a number".
 
     If `percent` is set, 85 % is parsed as 85. Use that for values that are compared only with other percentages.
@@ -105,7 +113,7 @@ def value(text: str, *, percent: bool = False) -> int | float:
         raise ValueError(f"could mean {number.digits} or {number.alternative}; remove the digit separators")
     if number.unit == "%" and not percent:
         raise ValueError("could mean a percentage or a fraction; write the number without the % sign")
-    exact, scaled = number.exact, UNITS[number.unit] > 1
+    exact, scaled = number.exact_value, UNITS[number.unit] > 1
     as_float = float(exact if scaled else number.digits)
     if not math.isfinite(as_float):
         raise ValueError("is not a finite number")

@@ -10,13 +10,13 @@ from itertools import islice
 MAX_SUGGESTED = 200
 
 
-def similar(given: str, names: Iterable[str], most: int = 4, least: float = 0.6) -> list[str]:
+def find_similar_names(given: str, names: Iterable[str], most: int = 4, least: float = 0.6) -> list[str]:
     """Return the names most similar to `given`, ignoring case. `least` is the minimum similarity, from 0 to 1."""
-    return list(_similar(given[:64].lower(), tuple(names), most, least))
+    return list(_cached_close_matches(given[:64].lower(), tuple(names), most, least))
 
 
 @lru_cache(maxsize=1024)
-def _similar(given: str, names: tuple[str, ...], max_results: int, cutoff: float) -> tuple[str, ...]:
+def _cached_close_matches(given: str, names: tuple[str, ...], max_results: int, cutoff: float) -> tuple[str, ...]:
     """Find close matches. Results are cached, because thousands of queued work items often share the same names."""
     if not names:
         return ()
@@ -26,15 +26,15 @@ def _similar(given: str, names: tuple[str, ...], max_results: int, cutoff: float
     return tuple(by_lowercase[match] for match in get_close_matches(given, by_lowercase, n=max_results, cutoff=cutoff))
 
 
-def nearest(given: str, names: Iterable[str]) -> str:
+def similar_ids_hint(given: str, names: Iterable[str]) -> str:
     """Return an error message suffix that lists similar IDs from among the first `MAX_SUGGESTED` names."""
-    matches = similar(given, islice(names, MAX_SUGGESTED), least=0.4)
+    matches = find_similar_names(given, islice(names, MAX_SUGGESTED), least=0.4)
     return f"; closest matches: {', '.join(matches)}" if matches else ""
 
 
-def known_names(given: str, names: Iterable[str], synonyms: Iterable[str] = ()) -> str:
+def known_names_hint(given: str, names: Iterable[str], synonyms: Iterable[str] = ()) -> str:
     """Return an error message suffix that lists all known names, with the most likely intended names first."""
     known = dict.fromkeys(names)
     known_synonyms = [name for name in synonyms if name in known]
-    ranked = dict.fromkeys([*known_synonyms, *similar(given, known, most=len(known) or 1), *known])
+    ranked = dict.fromkeys([*known_synonyms, *find_similar_names(given, known, most=len(known) or 1), *known])
     return f"; known names: {', '.join(ranked)}" if ranked else ""

@@ -17,23 +17,23 @@ _LINE_ENDING = re.compile(r"\r\n|[\n\r\v\f]")
 _REDRAWN = re.compile(rb"[\n\r]|\x1b\[(?:[0-9;]*[ABEFHdf]|[01]?G|[12][JK])")
 
 
-def visible(text: str) -> str:
+def strip_escape_codes(text: str) -> str:
     """Remove terminal escape codes. In the result, text before a carriage return is an earlier state of that line."""
-    plain = _CODES.sub(_replace_code, text)
+    plain = _CODES.sub(_replace_escape_code, text)
     return _apply_backspaces(plain) if "\b" in plain else plain
 
 
 def lines(text: str) -> list[str]:
     """Split output into visible lines, including every state of a redrawn line such as a progress bar."""
-    return _LINE_ENDING.split(visible(text))
+    return _LINE_ENDING.split(strip_escape_codes(text))
 
 
-def complete(output: bytes) -> int:
+def complete_lines_length(output: bytes) -> int:
     """Return the number of leading bytes that form complete lines or complete states of a redrawn line."""
     return max((match.end() for match in _REDRAWN.finditer(output)), default=0)
 
 
-def _replace_code(code: re.Match[str]) -> str:
+def _replace_escape_code(code: re.Match[str]) -> str:
     """Return the replacement for an escape code: a space, a carriage return for a redraw, or an empty string."""
     command, first_argument = code["order"], (code["values"] or "").partition(";")[0]
     if command == "C" or (command == "G" and first_argument not in ("", "0", "1")):

@@ -63,13 +63,13 @@ def parse_line(line: str) -> LossReport | None:
     losses = dict(_named_values(_LOSS, line))
     # An integer after `value` or `total` is a count, not a loss.
     parts = {f"{name}_loss": value for name, value in _named_values(_PART, line) if not value.is_integer()}
-    losses = {name: value for name, value in (parts | losses).items() if _is_loss(name)}
-    return LossReport(losses, _counters(_COUNTER.findall(line))) if losses else None
+    losses = {name: value for name, value in (parts | losses).items() if _is_loss_name(name)}
+    return LossReport(losses, _extract_progress_counters(_COUNTER.findall(line))) if losses else None
 
 
 def _named_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
     for match in pattern.finditer(line):
-        if (value := number(match["value"])) is not None:
+        if (value := parse_loss_value(match["value"])) is not None:
             yield normalize_name(match["name"]), value
 
 
@@ -78,45 +78,47 @@ def parse_row(row: Mapping[str, Any]) -> LossReport | None:
 
     The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported.
     """
-    leaves = dict(_leaves(row))
+    leaves = dict(_flatten_nested_values(row))
     tag = row.get("tag")
     if isinstance(tag, str) and "value" in leaves:
         leaves[tag] = leaves.pop("value")
     losses = {
         normalize_name(name): value
         for name, raw_value in leaves.items()
-        if _LOSS_WORD.search(name) and _is_loss(name) and (value := number(raw_value)) is not None
+        if _LOSS_WORD.search(name) and _is_loss_name(name) and (value := parse_loss_value(raw_value)) is not None
     }
-    return LossReport(losses, _counters(leaves.items())) if losses else None
+    return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
 
 
-def parse_groups(groups: Mapping[str, str | None]) -> LossReport | None:
+def parse_pattern_groups(groups: Mapping[str, str | None]) -> LossReport | None:
     """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
     return parse_row({name: text for name, text in groups.items() if text})
 
 
-def _leaves(row: Mapping[str, Any], parent_name: str = "", depth: int = MAX_DEPTH) -> Iterator[tuple[str, Any]]:
+def _flatten_nested_values(
+    row: Mapping[str, Any], parent_name: str = "", depth: int = MAX_DEPTH
+) -> Iterator[tuple[str, Any]]:
     """Yield the name and value of each leaf in nested objects. Leaves under `losses` get the suffix `_loss`."""
     for name, value in row.items():
         if isinstance(value, Mapping):
             if depth and name != "total":  # In a progress line, `total` holds target values.
-                yield from _leaves(value, name, depth - 1)
+                yield from _flatten_nested_values(value, name, depth - 1)
         elif isinstance(name, str):
             yield (f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name), value
 
 
-def _counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
+def _extract_progress_counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
     counters: dict[str, int] = {}
     for name, text in pairs:
         kind = next(
             (counter for counter in COUNTERS if re.fullmatch(rf"(?:.*_)?{counter[:4]}[a-z]*", name.lower())), ""
         )
-        if kind and (count := numbers.count(str(text))) is not None:
+        if kind and (count := numbers.parse_count(str(text))) is not None:
             counters.setdefault(kind, count)
     return counters
 
 
-def _is_loss(name: str) -> bool:
+def _is_loss_name(name: str) -> bool:
     return _NO_LOSS.search(name) is None
 
 
@@ -125,7 +127,7 @@ def normalize_name(text: str) -> str:
     return re.sub(r"[\s-]+", "_", text.strip(" ./-").lower())[:MAX_NAME_CHARS]
 
 
-def number(value: object) -> float | None:
+def parse_loss_value(value: object) -> float | None:
     """Convert a reported loss to a float, or return None if it is not a number."""
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         return None
@@ -136,12 +138,12 @@ def number(value: object) -> float | None:
         if parsed is None or parsed.unit == "%":
             return None
         # A loss of 1,234 more likely has a decimal comma than a thousands separator.
-        return float(parsed.alternative or parsed.exact)
+        return float(parsed.alternative or parsed.exact_value)
     except (ValueError, OverflowError):
         return None
 
 
-class Steps(Struct):
+class StepCounter(Struct):
     """Derives a nondecreasing step number from a program's counters, which may restart, for example in each epoch."""
 
     #: The name of the tracked counter. Empty until the program reports a counter.

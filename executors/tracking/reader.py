@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from executors.tracking import tensorboard
 from executors.tracking.recorder import FOLDER, run_folder
-from executors.tracking.tensorboard import Point
+from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 
 #: The maximum number of loss curves returned. Curves with more points are preferred.
@@ -22,10 +22,10 @@ MAX_CACHED_FILES = 16
 
 class _CachedFile(Struct):
     read_to: int = 0
-    points: list[Point] = []
+    points: list[ScalarPoint] = []
 
 
-class LossFiles:
+class LossFileReader:
     """Reads the event files under `<data>/losses`, including those recorded for SSH hosts. Thread-safe."""
 
     def __init__(self, data_dir: Path) -> None:
@@ -33,23 +33,23 @@ class LossFiles:
         self._files: dict[Path, _CachedFile] = {}
         self._lock = Lock()
 
-    def points(self, config: str, work: str) -> list[Point]:
+    def points(self, config: str, work: str) -> list[ScalarPoint]:
         """Return the recorded points of a training work item in step order, or an empty list. Blocks.
 
         A restarted program resumes from a checkpoint, so points that an earlier run recorded for the repeated steps are
         dropped.
         """
-        merged: list[Point] = []
+        merged: list[ScalarPoint] = []
         folders = (self._data_dir, *self._data_dir.glob("hosts/*"))
         files = [path for folder in folders for path in run_folder(folder / FOLDER, config, work).glob("*tfevents*")]
         with self._lock:
             for path in sorted(files, key=lambda path: path.name):
-                if points := self._read(path):
+                if points := self._read_event_file(path):
                     first_step = min(point.step for point in points)
                     merged = [point for point in merged if point.step < first_step] + points
         return merged
 
-    def _read(self, path: Path) -> list[Point]:
+    def _read_event_file(self, path: Path) -> list[ScalarPoint]:
         file = self._files.pop(path, None) or _CachedFile()
         try:
             with path.open("rb") as opened:
@@ -57,7 +57,7 @@ class LossFiles:
                 if size < file.read_to:
                     file = _CachedFile()  # The file shrank because it was repaired.
                 opened.seek(file.read_to)
-                points, consumed_bytes = tensorboard.decode(opened.read())
+                points, consumed_bytes = tensorboard.decode_points(opened.read())
         except OSError:
             return []
         self._files[path] = _CachedFile(file.read_to + consumed_bytes, file.points + points)
@@ -66,17 +66,17 @@ class LossFiles:
         return self._files[path].points
 
 
-def curves(points: Sequence[Point], max_points: int) -> dict[str, Curve]:
+def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[str, Curve]:
     """Group points into one curve per loss, each evenly downsampled to at most the given number of values."""
-    by_name: dict[str, list[Point]] = {}
+    by_name: dict[str, list[ScalarPoint]] = {}
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
     longest = sorted(by_name, key=lambda name: -len(by_name[name]))[:MAX_CURVES]
-    return {name: _curve(name, downsample(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
+    return {name: _build_curve(name, downsample(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
 
 
-def downsample(points: Sequence[Point], max_points: int) -> list[Point]:
+def downsample(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:
     """Downsample points to a maximum count, keeping the first point and the last point of each equal step range."""
     if len(points) <= max_points:
         return list(points)
@@ -86,7 +86,7 @@ def downsample(points: Sequence[Point], max_points: int) -> list[Point]:
     return [points[0], *(point for _, point in sorted(spans.items()))]
 
 
-def _curve(name: str, points: Sequence[Point], since_s: float) -> Curve:
+def _build_curve(name: str, points: Sequence[ScalarPoint], since_s: float) -> Curve:
     values = [point.values[name] for point in points]
     return Curve(
         [point.step for point in points],

@@ -27,14 +27,14 @@ import regex
 from msgspec import Struct
 
 from executors.jobs import output_patterns
-from executors.jobs.job_dir import JobDir, file_name
+from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.process import shim
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
 from executors.tracking import loss_parser as losses
 from executors.tracking import tensorboard
-from executors.tracking.loss_parser import LossReport, Steps
-from executors.tracking.tensorboard import Point
+from executors.tracking.loss_parser import LossReport, StepCounter
+from executors.tracking.tensorboard import ScalarPoint
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
@@ -63,26 +63,26 @@ STATE = "losses.json"
 
 def run_name(config: str, work: str) -> str:
     """Return a work item's run name, such as g12 for the pipeline's item training-hex8_2p-g12-0."""
-    return _directory(work.removeprefix(f"training-{config}-").removesuffix("-0") or work)
+    return _escape_directory_name(work.removeprefix(f"training-{config}-").removesuffix("-0") or work)
 
 
 def run_folder(losses: Path, config: str, work: str) -> Path:
     """Return a work item's run directory under the `losses` directory."""
-    return losses / _directory(config or "other") / run_name(config, work)
+    return losses / _escape_directory_name(config or "other") / run_name(config, work)
 
 
-def _directory(name: str) -> str:
+def _escape_directory_name(name: str) -> str:
     """Escape a name for use as a single path component. A leading dot is escaped so that `..` is safe."""
-    return file_name(name).replace(".", "%2E", 1) if name.startswith(".") else file_name(name)
+    return id_to_file_name(name).replace(".", "%2E", 1) if name.startswith(".") else id_to_file_name(name)
 
 
-class _State(Struct):
+class _RecorderState(Struct):
     """The saved state needed to resume recording after a restart."""
 
     file: str = ""
     looked_at_s: float = 0.0
     read_to: dict[str, int] = {}
-    steps: dict[str, Steps] = {}
+    steps: dict[str, StepCounter] = {}
     #: The source chosen for each loss, so that a loss that is both printed and written to a file is recorded once.
     sources: dict[str, str] = {}
     #: The number of reports seen for each set of loss names.
@@ -98,8 +98,8 @@ class LossRecorder:
         self._run = run
         patterns = [regex.compile(text) for text in (template.progress, template.summary) if text] if template else []
         self._patterns = [pattern for pattern in patterns if any("loss" in name.lower() for name in pattern.groupindex)]
-        self._skipped: dict[str, Point] = {}
-        self._state = _State()
+        self._skipped: dict[str, ScalarPoint] = {}
+        self._state = _RecorderState()
         self._started = False
         self._lock = Lock()
 
@@ -115,24 +115,26 @@ class LossRecorder:
         """Record the losses reported since the last poll. `now_s` is wall-clock time. Blocks. Raises OSError."""
         with self._lock:
             if not self._started:
-                self._resume()
-            points = [point for source in self._sources() for point in self._points(source, now_s, ended)]
+                self._restore_saved_state()
+            points = [
+                point for source in self._loss_source_files() for point in self._read_new_points(source, now_s, ended)
+            ]
             if ended:
                 points += self._skipped.values()
                 self._skipped.clear()
             self._state.looked_at_s = now_s
             if points:
-                self._append(sorted(points, key=lambda point: point.at_s), now_s)
+                self._append_points(sorted(points, key=lambda point: point.at_s), now_s)
                 shim.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
 
-    def _resume(self) -> None:
+    def _restore_saved_state(self) -> None:
         """Restore the state saved by a previous node process, and repair its event file."""
         self._started = True
         with contextlib.suppress(OSError, *UNDECODABLE):
-            self._state = msgspec.json.decode((self._job_dir / STATE).read_bytes(), type=_State)
+            self._state = msgspec.json.decode((self._job_dir / STATE).read_bytes(), type=_RecorderState)
             tensorboard.repair_file(self._run / self._state.file)
 
-    def _sources(self) -> Iterator[str]:
+    def _loss_source_files(self) -> Iterator[str]:
         """Yield the files that may contain losses, most precise source first."""
         yield PROGRESS
         paths = (path for glob in ("*", "out/*", "out/*/*") for path in self._job_dir.glob(glob))
@@ -142,14 +144,16 @@ class LossRecorder:
         yield from sorted(str(path.relative_to(self._job_dir)) for path in islice(files, MAX_SOURCE_FILES))
         yield from OUTPUT_LOGS
 
-    def _points(self, source: str, now_s: float, ended: bool) -> list[Point]:
+    def _read_new_points(self, source: str, now_s: float, ended: bool) -> list[ScalarPoint]:
         """Read the new reports from a source and return the points that remain after downsampling."""
-        reports = list(filter(None, (self._deduplicate(source, report) for report in self._reports(source, ended))))
+        reports = list(
+            filter(None, (self._deduplicate(source, report) for report in self._read_loss_reports(source, ended)))
+        )
         state, points = self._state, []
         since_s = state.looked_at_s or now_s
         for number, report in enumerate(reports, 1):
-            step = state.steps.setdefault(source, Steps()).next(report.counters)
-            point = Point(step, since_s + (now_s - since_s) * number / len(reports), report.losses)
+            step = state.steps.setdefault(source, StepCounter()).next(report.counters)
+            point = ScalarPoint(step, since_s + (now_s - since_s) * number / len(reports), report.losses)
             names = ",".join(sorted(report.losses))
             report_count = state.reports.get(names, 0)
             state.reports[names] = report_count + 1
@@ -171,22 +175,22 @@ class LossRecorder:
 
     # Reading
 
-    def _reports(self, source: str, ended: bool) -> Iterator[LossReport]:
+    def _read_loss_reports(self, source: str, ended: bool) -> Iterator[LossReport]:
         data = self._read_new_output(source, ended)
         if not data:
             return
         if source in OUTPUT_LOGS:
-            lines = [line for line in terminal.lines(data.decode("utf-8", "replace")) if self._is_candidate(line)]
+            lines = [line for line in terminal.lines(data.decode("utf-8", "replace")) if self._may_contain_loss(line)]
             reports = map(self._parse_printed_line, _sample_lines(lines))
         elif source.endswith(".jsonl"):
             reports = map(
                 _parse_json_line, _sample_lines([line for line in data.splitlines() if b"loss" in line.lower()])
             )
         else:
-            reports = map(losses.parse_row, self._rows(source, data))
+            reports = map(losses.parse_row, self._parse_row_reports(source, data))
         yield from filter(None, reports)
 
-    def _is_candidate(self, line: str) -> bool:
+    def _may_contain_loss(self, line: str) -> bool:
         return bool(self._patterns or losses.mentions_loss(line)) and not line.startswith(
             output_patterns.PROGRESS_WARNING_PREFIX
         )
@@ -194,11 +198,13 @@ class LossRecorder:
     def _parse_printed_line(self, line: str) -> LossReport | None:
         """Parse a printed line, trying the template's patterns before the generic loss parser."""
         for pattern in self._patterns:
-            if (match := output_patterns.search(pattern, line)) and (report := losses.parse_groups(match.groupdict())):
+            if (match := output_patterns.search_line_with_timeout(pattern, line)) and (
+                report := losses.parse_pattern_groups(match.groupdict())
+            ):
                 return report
         return losses.parse_line(line)
 
-    def _rows(self, source: str, data: bytes) -> Iterator[dict[str, str]]:
+    def _parse_row_reports(self, source: str, data: bytes) -> Iterator[dict[str, str]]:
         with (self._job_dir / source).open("rb") as file:
             header = file.readline(HEADER_BYTES).decode("utf-8-sig", "replace").strip()
         if not losses.mentions_loss(header):
@@ -225,13 +231,13 @@ class LossRecorder:
         except OSError:
             return b""
         if not ended:
-            data = data[: terminal.complete(data) if source in OUTPUT_LOGS else data.rfind(b"\n") + 1]
+            data = data[: terminal.complete_lines_length(data) if source in OUTPUT_LOGS else data.rfind(b"\n") + 1]
         self._state.read_to[source] = offset + len(data)
         return data
 
     # Writing
 
-    def _append(self, points: Sequence[Point], now_s: float) -> None:
+    def _append_points(self, points: Sequence[ScalarPoint], now_s: float) -> None:
         """Append points to the event file, rolling back the write if it fails. Raises OSError."""
         if not self._state.file:
             self._run.mkdir(parents=True, exist_ok=True)
@@ -240,7 +246,9 @@ class LossRecorder:
         with (self._run / self._state.file).open("ab") as file:
             size = file.tell()
             try:
-                file.write((b"" if size else tensorboard.file_header(points[0].at_s)) + tensorboard.encode(points))
+                file.write(
+                    (b"" if size else tensorboard.file_header(points[0].at_s)) + tensorboard.encode_points(points)
+                )
                 file.flush()
             except OSError:
                 file.truncate(size)

@@ -35,7 +35,7 @@ _VALUE = 1
 _TAG, _NUMBER = 1, 2
 
 
-class Point(NamedTuple):
+class ScalarPoint(NamedTuple):
     """The values that a program reported at one step. `at_s` is the wall-clock time."""
 
     step: int
@@ -43,22 +43,22 @@ class Point(NamedTuple):
     values: Mapping[str, float]
 
 
-def encode(points: Iterable[Point]) -> bytes:
+def encode_points(points: Iterable[ScalarPoint]) -> bytes:
     """Encode points as records that can be appended to an event file."""
-    return b"".join(_record(_event(point)) for point in points)
+    return b"".join(_encode_record(_encode_point_event(point)) for point in points)
 
 
 def file_header(at_s: float) -> bytes:
     """Return the version record that starts an event file."""
-    return _record(_version(at_s))
+    return _encode_record(_encode_version_event(at_s))
 
 
-def decode(data: bytes) -> tuple[list[Point], int]:
+def decode_points(data: bytes) -> tuple[list[ScalarPoint], int]:
     """Return the points in the valid records of `data`, and the offset after the last one. Skip corrupt records."""
     points, end = [], 0
-    for start, record in _records(data):
+    for start, record in _iter_valid_records(data):
         end = start + _HEAD.size + len(record) + _CHECK.size
-        if (point := _point(record)) is not None:
+        if (point := _decode_point(record)) is not None:
             points.append(point)
     return points, end
 
@@ -75,10 +75,12 @@ def repair_file(path: Path) -> bool:
 
 def repair_records(data: bytes) -> bytes:
     """Return only the valid records of an event file, adding a version record if it is missing."""
-    records = [record for _, record in _records(data)]
-    if not records or not any(number == _VERSION for number, _ in _fields(records[0])):
-        records.insert(0, _version(next((point.at_s for point in map(_point, records) if point), 0.0)))
-    return b"".join(map(_record, records))
+    records = [record for _, record in _iter_valid_records(data)]
+    if not records or not any(number == _VERSION for number, _ in _iter_protobuf_fields(records[0])):
+        records.insert(
+            0, _encode_version_event(next((point.at_s for point in map(_decode_point, records) if point), 0.0))
+        )
+    return b"".join(map(_encode_record, records))
 
 
 # Records
@@ -96,7 +98,7 @@ def _build_crc_table() -> tuple[int, ...]:
 _CRC_TABLE = _build_crc_table()
 
 
-def checksum(data: bytes) -> int:
+def masked_crc32c(data: bytes) -> int:
     """Return the CRC-32C of `data`, masked as TensorFlow's record format requires."""
     crc = 0xFFFFFFFF
     for byte in data:
@@ -105,12 +107,12 @@ def checksum(data: bytes) -> int:
     return ((crc >> 15 | crc << 17) + _MASK) & 0xFFFFFFFF
 
 
-def _record(data: bytes) -> bytes:
+def _encode_record(data: bytes) -> bytes:
     length = struct.pack("<Q", len(data))
-    return length + _CHECK.pack(checksum(length)) + data + _CHECK.pack(checksum(data))
+    return length + _CHECK.pack(masked_crc32c(length)) + data + _CHECK.pack(masked_crc32c(data))
 
 
-def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
+def _iter_valid_records(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the offset and data of each valid record."""
     offset = 0
     while offset + _HEAD.size <= len(data):
@@ -120,10 +122,10 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
         if (
             length <= MAX_RECORD_BYTES
             and end + _CHECK.size <= len(data)
-            and checksum(data[offset : offset + 8]) == length_checksum
+            and masked_crc32c(data[offset : offset + 8]) == length_checksum
         ):
             record = data[start:end]
-            if checksum(record) == _CHECK.unpack_from(data, end)[0]:
+            if masked_crc32c(record) == _CHECK.unpack_from(data, end)[0]:
                 yield offset, record
                 offset = end + _CHECK.size
                 continue
@@ -136,35 +138,37 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
 # Messages
 
 
-def _version(at_s: float) -> bytes:
-    return _field(_AT, _DOUBLE, struct.pack("<d", at_s)) + _bytes_field(_VERSION, VERSION.encode())
+def _encode_version_event(at_s: float) -> bytes:
+    return _encode_field(_AT, _DOUBLE, struct.pack("<d", at_s)) + _encode_bytes_field(_VERSION, VERSION.encode())
 
 
-def _event(point: Point) -> bytes:
+def _encode_point_event(point: ScalarPoint) -> bytes:
     values = b"".join(
-        _bytes_field(
-            _VALUE, _bytes_field(_TAG, name.encode()) + _field(_NUMBER, _FLOAT, struct.pack("<f", _float32(value)))
+        _encode_bytes_field(
+            _VALUE,
+            _encode_bytes_field(_TAG, name.encode())
+            + _encode_field(_NUMBER, _FLOAT, struct.pack("<f", _overflow_to_infinity(value))),
         )
         for name, value in point.values.items()
     )
-    step = _field(_STEP, _VARINT, _varint(point.step))
-    return _field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _bytes_field(_SUMMARY, values)
+    step = _encode_field(_STEP, _VARINT, _encode_varint(point.step))
+    return _encode_field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _encode_bytes_field(_SUMMARY, values)
 
 
-def _float32(value: float) -> float:
+def _overflow_to_infinity(value: float) -> float:
     """Convert a value that is too large for a 32-bit float to infinity."""
     return value if not math.isfinite(value) or abs(value) < 3.4e38 else math.copysign(math.inf, value)
 
 
-def _field(number: int, kind: int, value: bytes) -> bytes:
-    return _varint(number << 3 | kind) + value
+def _encode_field(number: int, kind: int, value: bytes) -> bytes:
+    return _encode_varint(number << 3 | kind) + value
 
 
-def _bytes_field(number: int, value: bytes) -> bytes:
-    return _field(number, _BYTES, _varint(len(value)) + value)
+def _encode_bytes_field(number: int, value: bytes) -> bytes:
+    return _encode_field(number, _BYTES, _encode_varint(len(value)) + value)
 
 
-def _varint(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)
@@ -173,23 +177,23 @@ def _varint(value: int) -> bytes:
     return bytes(encoded)
 
 
-def _point(event: bytes) -> Point | None:
+def _decode_point(event: bytes) -> ScalarPoint | None:
     """Decode an event into a point, or return None if it has no scalar values."""
     try:
-        fields = dict(_fields(event))
+        fields = dict(_iter_protobuf_fields(event))
         values = {}
-        for _, value in _fields(fields.get(_SUMMARY, b"")):
-            parts = dict(_fields(value))
+        for _, value in _iter_protobuf_fields(fields.get(_SUMMARY, b"")):
+            parts = dict(_iter_protobuf_fields(value))
             if _TAG in parts and _NUMBER in parts:
                 values[parts[_TAG].decode()] = struct.unpack("<f", parts[_NUMBER])[0]
         at_s = struct.unpack("<d", fields[_AT])[0] if _AT in fields else 0.0
         step = int.from_bytes(fields.get(_STEP, b""), "little")
     except (ValueError, IndexError, struct.error):
         return None  # The event was written by another program or release.
-    return Point(step, at_s, values) if values else None
+    return ScalarPoint(step, at_s, values) if values else None
 
 
-def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
+def _iter_protobuf_fields(message: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the number and value of each field in a protocol buffer message. Raises ValueError and IndexError.
 
     A varint value is returned as eight little-endian bytes.

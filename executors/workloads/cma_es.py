@@ -20,7 +20,7 @@ from cmaes import CatCMAwM
 
 from executors.engines.heuristic_weights import FILE
 from executors.jobs import search_messages
-from executors.jobs.search_messages import Candidates, Question
+from executors.jobs.search_messages import CandidatesRequest, CandidatesResponse
 from executors.storage.durable_files import write_atomically
 from executors.workloads.contract import (
     EXIT_OK,
@@ -111,29 +111,29 @@ def _to_list(values: Any) -> list[Any]:
     return [] if values is None else values.tolist()
 
 
-def answer(question: Question) -> Candidates:
+def answer(question: CandidatesRequest) -> CandidatesResponse:
     """Update the optimizer with the previous generation's results and return the next candidates."""
     search = question.search
     cube = Cube(search)
     optimizer = cube.optimizer()
     converged = False
     if question.optimizer:
-        solutions = _restore(optimizer, question.optimizer)
-        results = list(zip(solutions, _costs(question.values, search.maximize), strict=True))
-        _tell(
+        solutions = _restore_optimizer_state(optimizer, question.optimizer)
+        results = list(zip(solutions, _results_to_costs(question.values, search.maximize), strict=True))
+        _update_optimizer(
             optimizer, [(solution, cost) for solution, cost in results if cost is not None][: optimizer.population_size]
         )
         converged = bool(cube.metrics or cube.whole) and bool(optimizer.should_stop())
     optimizer.reseed_rng((search.seed + question.generation) % 2**32)
     next_solutions = [optimizer.ask() for _ in range(optimizer.population_size + search.spare)]
-    return Candidates(
+    return CandidatesResponse(
         tuple(map(cube.candidate, next_solutions)),
         _serialize_state(cube.optimizer(), optimizer, next_solutions),
         converged,
     )
 
 
-def _tell(optimizer: Any, results: list[tuple[Any, float]]) -> None:
+def _update_optimizer(optimizer: Any, results: list[tuple[Any, float]]) -> None:
     costs = sorted(cost for _, cost in results)
     if costs[len(costs) // 4] == costs[3 * len(costs) // 4] and getattr(optimizer, "_iqhist_values", None) == []:
         # cmaes takes the median of the interquartile ranges recorded so far, and does not handle an empty history.
@@ -141,7 +141,7 @@ def _tell(optimizer: Any, results: list[tuple[Any, float]]) -> None:
     optimizer.tell(results)
 
 
-def _costs(values: Sequence[str], maximize: bool) -> list[float | None]:
+def _results_to_costs(values: Sequence[str], maximize: bool) -> list[float | None]:
     """Convert results to costs to minimize. A failed candidate gets the worst cost, and a missing result gets None."""
     sign = -1.0 if maximize else 1.0
     valid_costs = [sign * float(text) for text in values if text not in ("", FAILED)] or [0.0]
@@ -153,21 +153,22 @@ def _serialize_state(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> st
     """Serialize, without loss of precision, the sampled solutions and the attributes that differ from `fresh`."""
     initial_attributes = vars(fresh)
     changed = {
-        name: _pack(value)
+        name: _encode_json_value(value)
         for name, value in vars(optimizer).items()
         if name != "_rng" and not np.array_equal(value, initial_attributes[name])
     }
     packed_solutions = [
-        [None if part is None else _pack(part) for part in (solution.c, solution._v_raw)] for solution in solutions
+        [None if part is None else _encode_json_value(part) for part in (solution.c, solution._v_raw)]
+        for solution in solutions
     ]
     return json.dumps([changed, packed_solutions], separators=(",", ":"))
 
 
-def _restore(optimizer: Any, text: str) -> list[Any]:
+def _restore_optimizer_state(optimizer: Any, text: str) -> list[Any]:
     """Load the saved state into a new optimizer and return the solutions that were sampled before saving."""
     changed, packed_solutions = json.loads(text)
     for name, value in changed.items():
-        restored = _unpack(value)
+        restored = _decode_json_value(value)
         initial_value = getattr(optimizer, name)
         if isinstance(initial_value, np.ndarray):
             restored = restored.astype(initial_value.dtype)
@@ -175,12 +176,15 @@ def _restore(optimizer: Any, text: str) -> list[Any]:
             restored = restored.tolist()
         setattr(optimizer, name, restored)
     return [
-        CatCMAwM.Solution(c=None if c is None else _unpack(c).astype(bool), _v_raw=None if v is None else _unpack(v))
+        CatCMAwM.Solution(
+            c=None if c is None else _decode_json_value(c).astype(bool),
+            _v_raw=None if v is None else _decode_json_value(v),
+        )
         for c, v in packed_solutions
     ]
 
 
-def _pack(value: Any) -> Any:
+def _encode_json_value(value: Any) -> Any:
     """Encode a value for JSON: a scalar is unchanged, and an array becomes its shape and base64 data."""
     if np.ndim(value) == 0:
         return value.item() if isinstance(value, np.generic) else value
@@ -188,7 +192,7 @@ def _pack(value: Any) -> Any:
     return [array.shape, base64.b64encode(array.tobytes()).decode()]
 
 
-def _unpack(value: Any) -> Any:
+def _decode_json_value(value: Any) -> Any:
     if not isinstance(value, list):
         return value
     shape, data = value
@@ -205,11 +209,13 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
             write_atomically(job.out / FILE, text.encode())
             job.finish({"counts": {"candidates": 1}, "outputs": [{"path": FILE, "kind": HEURISTIC}]})
             return EXIT_OK
-        question = search_messages.join(params, Question)
+        question = search_messages.decode_message_chunks(params, CandidatesRequest)
     except (ValueError, KeyError, TypeError) as error:
         raise WorkloadError(f"The work item does not contain a valid search request: {error}.") from error
     result = answer(question)
-    job.finish({"counts": {"candidates": len(result.candidates)}, "metrics": search_messages.split(result)})
+    job.finish(
+        {"counts": {"candidates": len(result.candidates)}, "metrics": search_messages.encode_message_chunks(result)}
+    )
     return EXIT_OK
 
 

@@ -45,13 +45,13 @@ class ModelPlayer:
         self._grid = Grid(game)
         self.simulations = BEGIN
         for _ in range(TRIALS):
-            self._search(game.start(1))
+            self._search_within_time_budget(game.start(1))
 
     def _ask(self, observation: Array) -> tuple[Array, Array]:
         self._evaluated_count += len(observation)
         return self._network(observation)
 
-    def _search(self, state: Drop) -> Improved:
+    def _search_within_time_budget(self, state: Drop) -> Improved:
         """Run a search and adjust the number of simulations so that the next search fits the time budget."""
         start_time, initial_count = self._clock(), self._evaluated_count
         search = GumbelSearch(self._game, self._evaluate, self.simulations)
@@ -72,7 +72,7 @@ class ModelPlayer:
         board = grid.lines(state.cells[0])
         if game.done(state)[0]:
             return Turn(board, grid.kind, value=shares(game.scores(state)[0]))
-        result, mover = self._search(state), int(game.mover(state)[0])
+        result, mover = self._search_within_time_budget(state), int(game.mover(state)[0])
         policy = result.policy[0]
         landing = {int(column): grid.landing(state, 0, int(column)) for column in np.flatnonzero(game.legal(state)[0])}
         return Turn(

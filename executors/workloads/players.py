@@ -37,7 +37,7 @@ def read_weights(word: str) -> Weights | None:
     if not text.startswith(b"{"):
         return None
     try:
-        return Weights(**heuristic_weights.decode(text))
+        return Weights(**heuristic_weights.decode_weights(text))
     except (ValueError, TypeError) as error:
         raise WorkloadError(
             f"invalid heuristic weights in {word[:200]}: {error}; the supported weights are centre, build and block"
@@ -129,17 +129,17 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
     """Return an inference function that uses torch on a GPU, or ONNX Runtime on the CPU."""
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
-        return _compile(modelfile.read(model, game.key), game, chosen.threads, model)
+        return _compile_model(modelfile.read(model, game.key), game, chosen.threads, model)
     from executors.workloads.nn import net  # Imported lazily, because importing torch takes seconds.
 
     torch_net = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
     if use_gpu:
         return net.playing(torch_net, net.prepare(chosen.threads, "cuda"))
     weights = {name: value.numpy() for name, value in torch_net.state_dict().items()}
-    return _compile(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
+    return _compile_model(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
 
 
-def _compile(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
+def _compile_model(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
     from executors.workloads.nn.compiled import Compiled  # Baselines and GPU inference do not need ONNX Runtime.
 
     try:

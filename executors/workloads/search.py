@@ -157,16 +157,16 @@ class GumbelSearch(Generic[S]):
         for simulation in range(self.simulations):
             _, visits, completed = tree.searched(tree.origin)
             eligible = legal & (visits == schedule[:, simulation, None])
-            priority = preference + self._sigma(visits, completed)
+            priority = preference + self._scale_q_values(visits, completed)
             tree.simulate(simulation, np.where(eligible, priority, 2 * IMPOSSIBLE).argmax(1))
         _, visits, completed = tree.searched(tree.origin)
-        sigma = self._sigma(visits, completed)
+        sigma = self._scale_q_values(visits, completed)
         most_visited = legal & (visits == visits.max(1, keepdims=True))
         action = np.where(most_visited, preference + sigma, 2 * IMPOSSIBLE).argmax(1)
         policy = softmax(logits + sigma)
         return Improved(action, policy, (policy * completed).sum(1))
 
-    def _sigma(self, visits: Array, completed: Array) -> Array:
+    def _scale_q_values(self, visits: Array, completed: Array) -> Array:
         weight: Array = (VISIT_OFFSET + visits.max(1, keepdims=True)) * self.score_scale
         return weight * completed
 
@@ -227,7 +227,7 @@ class _Tree(Generic[S]):
             last_edge[active_games] = edge
             edges.append(edge)
             games_by_depth.append(active_games)
-        leaf = self._expand(simulation, last_edge)
+        leaf = self._expand_leaf_nodes(simulation, last_edge)
         # No edge occurs twice on a path, so plain indexed addition is correct.
         path_edges, path_games = np.concatenate(edges), np.concatenate(games_by_depth)
         parents = path_edges // actions
@@ -237,7 +237,7 @@ class _Tree(Generic[S]):
         # Skip the roots, whose next action is chosen by sequential halving.
         self._select_actions(parents[len(action) :])
 
-    def _expand(self, simulation: int, edge: Array) -> Array:
+    def _expand_leaf_nodes(self, simulation: int, edge: Array) -> Array:
         """Return each game's leaf node: an existing terminal child, or a newly added node."""
         leaf = self.children[edge]
         unexpanded = np.flatnonzero(leaf < 0)
@@ -264,7 +264,7 @@ class _Tree(Generic[S]):
     def _select_actions(self, nodes: Array) -> None:
         """Select each node's next action: the one whose share of visits is furthest below the improved policy."""
         logits, visits, completed = self.searched(nodes)
-        improved = softmax(logits + self.search._sigma(visits, completed))
+        improved = softmax(logits + self.search._scale_q_values(visits, completed))
         visit_deficit = improved - visits / (1 + visits.sum(1, keepdims=True))
         self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, visit_deficit).argmax(1)
 

@@ -20,7 +20,7 @@ from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 
 def read(path: Path, number: int) -> list[Position]:
     """Return the positions of game `number` in a shard, where the first game is 1. Raises WorkloadError."""
-    shard_info = importer.shard(path)
+    shard_info = importer.inspect_npz_shard(path)
     if shard_info is None:
         raise WorkloadError(
             "The file is not in the built-in games format; set [show] in ringrift.toml to a program that can read it."
@@ -32,10 +32,10 @@ def read(path: Path, number: int) -> list[Position]:
     rows = shards.read(path, config, game.height, game.width, game.players)
     game_starts = np.flatnonzero(np.diff(rows.game, prepend=rows.game[0] - 1))
     start, end = np.append(game_starts, len(rows))[number - 1 :][:2]
-    return _positions(game, rows.take(np.arange(start, end)))
+    return _build_game_positions(game, rows.take(np.arange(start, end)))
 
 
-def _positions(game: DropK, rows: shards.Positions) -> list[Position]:
+def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]:
     states = game.restore(rows.observation)
     last_state = states.take(np.array([-1]))
     # The shard does not store the last action. Infer it: that action either won the game or filled the board.

@@ -261,7 +261,7 @@ def _training_fingerprint(args: argparse.Namespace, initial_model: bytes, rows: 
 def _read_data_list(path: Path) -> list[Path]:
     try:
         return [Path(line) for line in text_files.read(path).splitlines() if line.strip()]
-    except (OSError, text_files.BadText) as error:
+    except (OSError, text_files.InvalidTextError) as error:
         raise WorkloadError(f"The list of data files {path} cannot be read: {error}.") from error
 
 

@@ -15,10 +15,10 @@ from starlette.types import Message, Receive, Scope, Send
 
 from ringrift_cluster.api import openapi
 from ringrift_cluster.api import routes as route_files
-from ringrift_cluster.api.call import Call, route_name
+from ringrift_cluster.api.call import RequestContext, route_name
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
-from ringrift_cluster.api.errors import added_headers, exception_to_problem, problem_response
+from ringrift_cluster.api.errors import cluster_response_headers, exception_to_problem, problem_response
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.paths import ALIASES, describe_replacement
 from ringrift_cluster.protocol.problems import BrokenOff, Disconnected, Problem
@@ -80,7 +80,7 @@ ROUTERS = (
 )
 
 
-def routes() -> list[ApiRoute]:
+def all_api_routes() -> list[ApiRoute]:
     """Return all routes of the API, including aliases."""
     declared = [route for router in ROUTERS for route in router.routes]
     api_routes = [route for route in declared if isinstance(route, ApiRoute)]
@@ -88,7 +88,7 @@ def routes() -> list[ApiRoute]:
         unserved = next(route for route in declared if not isinstance(route, ApiRoute))
         raise TypeError(f"{unserved} would not be served; declare it on an APIRouter with route_class=ApiRoute")
     return api_routes + [
-        route.under(path)
+        route.alias_at_path(path)
         for path, current_path in ALIASES.items()
         for route in api_routes
         if route.path == current_path
@@ -96,17 +96,19 @@ def routes() -> list[ApiRoute]:
 
 
 @cache
-def document(version: str) -> bytes:
+def openapi_document_json(version: str) -> bytes:
     """Return the OpenAPI document as JSON."""
     tags = [{"name": name, "description": text} for name, text in TAGS.items()]
-    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=routes())
-    return msgspec.json.encode(openapi.complete(schema, routes()))
+    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=all_api_routes())
+    return msgspec.json.encode(openapi.complete_openapi_document(schema, all_api_routes()))
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
 async def show_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
-    return Response(await asyncio.to_thread(document, call.services.process.version), media_type="application/json")
+    return Response(
+        await asyncio.to_thread(openapi_document_json, call.services.process.version), media_type="application/json"
+    )
 
 
 class Api:
@@ -117,7 +119,7 @@ class Api:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        all_routes = routes()
+        all_routes = all_api_routes()
         self._static_routes = {
             (method, route.path): route
             for route in all_routes
@@ -129,19 +131,19 @@ class Api:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         services = self._services
         started_s = services.monotonic_s()
-        call = Call(services, scope, receive)
+        call = RequestContext(services, scope, receive)
         status = 0
 
         async def answer(message: Message) -> None:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
-                message["headers"] = [*message["headers"], *added_headers(call, message["headers"])]
+                message["headers"] = [*message["headers"], *cluster_response_headers(call, message["headers"])]
             await send(message)
 
         route: ApiRoute | None = None
         try:
-            route = scope["route"] = self._find(scope)
+            route = scope["route"] = self._match_route(scope)
             await route.answer(call, answer)
         except Disconnected:
             status = 499
@@ -159,9 +161,9 @@ class Api:
                 raise  # The server logs the traceback.
         finally:
             if route is not None and route.include_in_schema:
-                self._meter(route_name(scope)).count(status or 500, services.monotonic_s() - started_s)
+                self._get_route_metrics(route_name(scope)).count(status or 500, services.monotonic_s() - started_s)
 
-    def _find(self, scope: Scope) -> ApiRoute:
+    def _match_route(self, scope: Scope) -> ApiRoute:
         """Return the route for a request and store its path parameters in `scope`. Raises Problem if there is none."""
         path: str = scope["path"]
         # HEAD is handled as GET; the server omits the body.
@@ -189,7 +191,7 @@ class Api:
             )
         raise Problem(Code.NOT_FOUND, f"unknown path {path!r}; see /openapi.json for the available paths")
 
-    def _meter(self, route: str) -> RouteMetrics:
+    def _get_route_metrics(self, route: str) -> RouteMetrics:
         meters = self._services.load.meters
         if route not in meters:
             method, path = route.split(" ", 1)

@@ -97,13 +97,13 @@ class IncomingRequest(Protocol):
     def scope(self) -> Mapping[str, Any]: ...
 
 
-def proof(node_id: str, sha256: str, path: str) -> str:
+def node_authorization_header(node_id: str, sha256: str, path: str) -> str:
     """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest."""
     mac = hmac.digest(bytes.fromhex(sha256), f"ringrift read {node_id} {path}".encode(), hashlib.sha256)
     return f"{PROOF} {node_id} {mac.hex()}"
 
 
-def _expire(token: Token, state: State, silence_ms: int) -> Token:
+def _mark_token_if_expired(token: Token, state: State, silence_ms: int) -> Token:
     """Return the token, marked as expired if it is past its expiry, even if the cluster has not recorded that yet.
 
     `silence_ms` is the time without a leader, during which the cluster clock does not advance.
@@ -137,34 +137,36 @@ class Authorizer:
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
             token = self._by_relayed_caller(request, relayed_caller, route)
         elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
-            token = self._by_proof(request, credentials, route)
+            token = self._authenticate_node_proof(request, credentials, route)
         else:
-            token = self._by_token(request, scheme, credentials, route)
+            token = self._authenticate_bearer_token(request, scheme, credentials, route)
         if token is None:
             return _ROOT
         if token.ended:
-            raise self._refusal(
+            raise self._rejection_error(
                 request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
             )
         if needed not in GRANTS[token.scope]:
             message = f"token {token.name!r} has scope {token.scope}, but this request requires scope {needed}"
-            raise self._refusal(request, route, "scope", "forbidden", message)
+            raise self._rejection_error(request, route, "scope", "forbidden", message)
         return Caller(token.name, token.scope, token.peer)
 
-    def _by_token(self, request: IncomingRequest, scheme: bytes, secret: bytes, route: str) -> Token | None:
+    def _authenticate_bearer_token(
+        self, request: IncomingRequest, scheme: bytes, secret: bytes, route: str
+    ) -> Token | None:
         """Return the record of the request's bearer token, or None if it is the root token."""
         if scheme.lower() != b"bearer" or not secret:
-            raise self._refusal(
+            raise self._rejection_error(
                 request, route, "missing", "unauthorized", "send a token as `Authorization: Bearer TOKEN`"
             )
         if self._root is not None and hmac.compare_digest(secret, self._root):
             # An ordinary API token may have been configured as this node's root token. It keeps its original scope.
             state = self._replica.live_state()
             is_api_token = state is not None and hashlib.sha256(secret).hexdigest() in state.index.tokens
-            return self._find(secret) if is_api_token else None
-        token = self._find(secret)
+            return self._find_token_record(secret) if is_api_token else None
+        token = self._find_token_record(secret)
         if token is None:
-            raise self._unknown(request, route, "the token is not known to this node")
+            raise self._unknown_token_error(request, route, "the token is not known to this node")
         return token
 
     def _by_relayed_caller(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
@@ -173,47 +175,51 @@ class Authorizer:
         If this node does not know the token, trust the name and scope that the forwarding voter reports.
         """
         if not caller.name:
-            raise self._refusal(
+            raise self._rejection_error(
                 request, route, "missing", "unauthorized", "the forwarding voter did not identify the caller"
             )
         if caller.name == ROOT:
             return None
-        state = self._ready()
+        state = self._require_cluster_state()
         token = state.tokens.get(caller.name)
         if token is None:
             return Token(caller.name, caller.scope, sha256="", created_at_ms=0, peer=caller.peer)
-        return _expire(token, state, self._silence_ms())
+        return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
 
-    def _by_proof(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
+    def _authenticate_node_proof(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
         """Verify a proof and return the record of the node token that signed it."""
         node = credentials.partition(b" ")[0].decode("ascii", "replace")
-        state = self._ready()
+        state = self._require_cluster_state()
         token = state.tokens.get(node_token_name(node))
         header = f"{PROOF} ".encode() + credentials
-        if token is None or not hmac.compare_digest(header, proof(node, token.sha256, request.scope["path"]).encode()):
-            raise self._unknown(request, route, "the proof does not match any node token known to this node")
-        return _expire(token, state, self._silence_ms())
+        if token is None or not hmac.compare_digest(
+            header, node_authorization_header(node, token.sha256, request.scope["path"]).encode()
+        ):
+            raise self._unknown_token_error(
+                request, route, "the proof does not match any node token known to this node"
+            )
+        return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
 
-    def _find(self, secret: bytes) -> Token | None:
-        state = self._ready()
+    def _find_token_record(self, secret: bytes) -> Token | None:
+        state = self._require_cluster_state()
         token = state.index.tokens.get(hashlib.sha256(secret).hexdigest())
-        return _expire(token, state, self._silence_ms()) if token is not None else None
+        return _mark_token_if_expired(token, state, self._ms_since_leader_contact()) if token is not None else None
 
-    def _unknown(self, request: IncomingRequest, route: str, message: str) -> Problem:
+    def _unknown_token_error(self, request: IncomingRequest, route: str, message: str) -> Problem:
         """Return the error for an unknown token. It is retryable while this node is catching up.
 
         A voter starts from its last snapshot, which may be older than the token.
         """
         if not self._replica.status().ready:
             return Problem("not_ready", f"{message}, but this node is still catching up; retry shortly")
-        return self._refusal(request, route, "unknown", "unauthorized", message)
+        return self._rejection_error(request, route, "unknown", "unauthorized", message)
 
-    def _ready(self) -> State:
+    def _require_cluster_state(self) -> State:
         state = self._replica.live_state()
         if state is None:
             reason = self._replica.status().trouble or "retry shortly"
             raise Problem("not_ready", f"this node has not received the cluster state yet: {reason}")
-        if self._root is None and self._silence_ms() > MAX_LEADERLESS_MS:
+        if self._root is None and self._ms_since_leader_contact() > MAX_LEADERLESS_MS:
             raise Problem(
                 "not_ready",
                 "this node has had no contact with a leader for over an hour, so it cannot validate tokens; "
@@ -221,11 +227,11 @@ class Authorizer:
             )
         return state
 
-    def _silence_ms(self) -> int:
+    def _ms_since_leader_contact(self) -> int:
         """Return the time since the last contact with a leader, capped at the uptime of this process."""
         return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._started_s) * 1000))
 
-    def _refusal(self, request: IncomingRequest, route: str, reason: str, code: str, message: str) -> Problem:
+    def _rejection_error(self, request: IncomingRequest, route: str, reason: str, code: str, message: str) -> Problem:
         self.refused[reason] += 1
         now = self._monotonic_s()
         if now - self._logged_s >= LOG_INTERVAL_S:
@@ -256,19 +262,19 @@ class Authorizer:
         kind = str(effect.__struct_config__.tag)
         required_scope = REQUIRED_SCOPE.get(type(effect), Scope.ADMIN)
         if required_scope not in GRANTS[caller.scope]:
-            raise self._forbidden(
+            raise self._forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
             )
         if isinstance(command, Signed) and command.by != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot sign a command as {command.by!r}")
+            raise self._forbidden_error(f"token {caller.name!r} cannot sign a command as {command.by!r}")
         if isinstance(effect, RecordAct) and effect.by != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot record an action as {effect.by!r}")
+            raise self._forbidden_error(f"token {caller.name!r} cannot record an action as {effect.by!r}")
         if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
+            raise self._forbidden_error(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
         if caller.peer:
             for peer in self._reporting_nodes(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway(caller.peer, peer):
-                    raise self._forbidden(
+                    raise self._forbidden_error(
                         f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
                     )
         # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
@@ -277,7 +283,7 @@ class Authorizer:
             return Signed(caller.name, command)
         return command
 
-    def _forbidden(self, message: str) -> Problem:
+    def _forbidden_error(self, message: str) -> Problem:
         self.refused["forbidden"] += 1
         return Problem("forbidden", message)
 
@@ -290,12 +296,12 @@ class Authorizer:
             case RecordHeartbeats(beats=beats):
                 return [beat.peer for beat in beats]
             case RenewJobs(jobs=renewals):
-                return self._runners(renewal.job for renewal in renewals)
+                return self._nodes_running_jobs(renewal.job for renewal in renewals)
             case AddHolder(peer=store) | DropHolder(peer=store) if store.startswith(STORE):
-                return () if self._has_access(node, store) else (store,)
+                return () if self._has_store_access(node, store) else (store,)
         # If a command has a `by` field, that field identifies the reporter and `peer` refers to another node.
         reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
-        return [reporter] if reporter else self._runners([getattr(effect, "job", "")])
+        return [reporter] if reporter else self._nodes_running_jobs([getattr(effect, "job", "")])
 
     def _is_gateway(self, gateway: str, host: str) -> bool:
         """Return whether the node `gateway` manages the SSH host `host`."""
@@ -303,11 +309,11 @@ class Authorizer:
         setting = state.host(host) if state is not None else None
         return setting is not None and setting.gateway == gateway
 
-    def _has_access(self, peer: str, store: str) -> bool:
+    def _has_store_access(self, peer: str, store: str) -> bool:
         state = self._replica.live_state()
         return state is not None and peer in state.index.store_nodes.get(store, ())
 
-    def _runners(self, jobs: Iterable[str]) -> list[str]:
+    def _nodes_running_jobs(self, jobs: Iterable[str]) -> list[str]:
         """Return the nodes that run these jobs. Unknown jobs are skipped; the state machine checks their fencing
         tokens.
         """

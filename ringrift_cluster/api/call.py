@@ -12,7 +12,7 @@ from statemachine.replica import caller_authorization
 from statemachine.types import Scope
 
 
-class Call:
+class RequestContext:
     """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
 
     __slots__ = ("caller", "close_connection", "headers", "index", "needs", "receive", "scope", "services", "status")

@@ -16,16 +16,16 @@ from typing import Protocol
 
 import httpx
 
-from executors.agent.artifacts.orphans import NodeOrphans
+from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
-from executors.jobs.logs import Logs
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu.health import Telemetry
+from executors.jobs.logs import JobLogReader
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.gpu.health import GpuTelemetry
 from executors.storage.limits import UploadLimiter
 from executors.storage.store import BlobStore
 from executors.storage.upload import UploadReceiver
-from executors.tracking.reader import LossFiles
+from executors.tracking.reader import LossFileReader
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
@@ -33,11 +33,11 @@ from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.config.members import voter_urls_from_state
-from ringrift_cluster.connections.cross_site import Names
+from ringrift_cluster.connections.cross_site import NodeHostNames
 from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.kept import TtlCache
-from ringrift_cluster.monitoring.ratings import Ratings
+from ringrift_cluster.monitoring.ratings import RatingCache
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.relay import OwnChannel
@@ -70,7 +70,7 @@ class RouteMetrics:
         self.buckets[bisect_left(LATENCY_BUCKETS_S, seconds)] += 1
 
 
-class Heartbeats(Protocol):
+class HeartbeatDelivery(Protocol):
     """Delivers heartbeats. A voter adds them to its next batch, and any other node sends them to a voter."""
 
     async def record(self, beat: Beat) -> int:
@@ -92,7 +92,7 @@ class ShutdownRequest:
 
 
 @dataclass(slots=True)
-class Process:
+class NodeProcessControl:
     """The status of the node process, and the callback that shuts it down."""
 
     #: Starts the shutdown and returns immediately.
@@ -117,7 +117,7 @@ class Files:
     """The files on this node's disk."""
 
     blobs: BlobStore
-    logs: Logs
+    logs: JobLogReader
     #: Directory for trial runs of templates outside the queue. None if this node does not run trials.
     trials: Path | None = None
     #: File with the secrets that jobs need in their environment.
@@ -131,19 +131,19 @@ class Files:
     #: Returns this node's artifact storage status, or None before the agent has started.
     storage: Callable[[], StorageStatus | None] = lambda: None
     #: Returns the files of other clusters that this node stores, or None before the agent has started.
-    orphans: Callable[[], NodeOrphans | None] = lambda: None
+    orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
     #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
     bring: Callable[[str], bool] = lambda digest: False
     #: The free disk space below which this node accepts no jobs.
-    disk_floor: DiskFloor = field(default_factory=DiskFloor)
+    disk_floor: FreeSpaceThreshold = field(default_factory=FreeSpaceThreshold)
     #: Limits the transfers to and from the artifact store.
     gate: UploadLimiter = field(default_factory=UploadLimiter, init=False)
     uploads: UploadReceiver = field(init=False)
     #: The loss curves of the training jobs that ran on this node.
-    losses: LossFiles = field(init=False)
+    losses: LossFileReader = field(init=False)
 
     def __post_init__(self) -> None:
-        self.losses = LossFiles(self.logs.data_dir)
+        self.losses = LossFileReader(self.logs.data_dir)
         self.uploads = UploadReceiver(self.blobs)
 
 
@@ -182,9 +182,9 @@ class Services:
     """The services that a node provides to its API, and the state that its routes share."""
 
     replica: Replica
-    heartbeats: Heartbeats
+    heartbeats: HeartbeatDelivery
     agent: Callable[[], AgentStatus]
-    process: Process
+    process: NodeProcessControl
     files: Files
     links: NodeLinks = field(default_factory=NodeLinks)
     load: RequestLoad = field(default_factory=RequestLoad, init=False)
@@ -192,11 +192,11 @@ class Services:
     #: The "http://host:port" address of each of the cluster's initial voters, by node ID.
     voters: Mapping[str, str] = field(default_factory=dict)
     #: This node's host names, used to validate requests from browsers.
-    names: Names = field(default_factory=Names)
+    names: NodeHostNames = field(default_factory=NodeHostNames)
     #: Starts a local Raft log so that the leader can add this node as a voter. None if this node cannot become one.
     learn: Callable[[], Awaitable[Learner]] | None = None
     #: Returns the latest full telemetry of this node's GPUs.
-    gpus: Callable[[], Sequence[Telemetry]] = tuple
+    gpus: Callable[[], Sequence[GpuTelemetry]] = tuple
     #: Runs the `doctor` checks for this node or one of its SSH hosts.
     doctor: Callable[[str], Awaitable[DoctorReport]] | None = None
     #: Returns the autoscaler's latest decision, or None if this node is not the leader.
@@ -205,7 +205,7 @@ class Services:
     history: HistoryStore | None = None
     #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
-    ratings: Ratings = field(default_factory=Ratings, init=False)
+    ratings: RatingCache = field(default_factory=RatingCache, init=False)
     worries: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)

@@ -10,7 +10,7 @@ from fastapi import Depends, Security
 from fastapi.dependencies.models import Dependant
 from fastapi.security import HTTPBearer
 
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.state import State
@@ -24,7 +24,7 @@ def _supplied_by_route() -> None:
 
 
 #: `call: CurrentCall` is the first parameter of a route.
-CurrentCall = Annotated[Call, Depends(_supplied_by_route)]
+CurrentCall = Annotated[RequestContext, Depends(_supplied_by_route)]
 #: `state: CurrentState` replaces `call` in a read-only route, which must be a short, pure function of the state. It
 #: runs at the consistency that the query requests, possibly on the thread that applies Raft log entries.
 CurrentState = Annotated[State, Depends(_supplied_by_route)]
@@ -53,7 +53,7 @@ def unsupported_dependencies(dependant: Dependant) -> list[str]:
 
 
 @contextmanager
-def open_stream(services: Services) -> Iterator[None]:
+def reserve_stream_slot(services: Services) -> Iterator[None]:
     """Count an open stream for the duration of the context. Raises Problem if the limit is reached."""
     limit = services.limits.streams
     if services.load.streams >= limit:

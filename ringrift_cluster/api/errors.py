@@ -22,13 +22,13 @@ from statemachine.errors import Code, Refused, Rejected
 from statemachine.replica import ReplicaError
 
 if TYPE_CHECKING:
-    from ringrift_cluster.api.call import Call
+    from ringrift_cluster.api.call import RequestContext
     from ringrift_cluster.api.context import Services
 
 Header = tuple[bytes, bytes]
 
 
-def exception_to_problem(error: Exception, call: Call) -> Problem:
+def exception_to_problem(error: Exception, call: RequestContext) -> Problem:
     """Convert an exception from a route to a Problem. The code `unexpected` indicates a bug in this node."""
     if isinstance(error, Problem | Refused | ReplicaError):
         return as_problem(error)
@@ -42,12 +42,12 @@ def exception_to_problem(error: Exception, call: Call) -> Problem:
     return Problem("unexpected", f"{request_line} failed with {type(error).__name__}; see the node log for details")
 
 
-def rejection_problem(rejected: Rejected) -> Problem:
+def rejection_to_problem(rejected: Rejected) -> Problem:
     """Convert a state machine rejection to a Problem. An unknown code from a newer release becomes a conflict."""
     return Problem(rejected.code if rejected.code in ERROR_KINDS else Code.CONFLICT, rejected.detail)
 
 
-def added_headers(call: Call, given: Iterable[Header]) -> list[Header]:
+def cluster_response_headers(call: RequestContext, given: Iterable[Header]) -> list[Header]:
     """Return the headers to add to a response: the applied Raft log index and the current leader."""
     headers = [(b"connection", b"close")] if call.close_connection else []
     if b"ringrift-index" in dict(given):

@@ -37,7 +37,7 @@ from ringrift_cluster.protocol import (
     voters,
     work,
 )
-from ringrift_cluster.protocol.base import Outcome, as_json
+from ringrift_cluster.protocol.base import Outcome, to_plain_data
 from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
 from statemachine.commands.matches import RecordMatch
@@ -234,7 +234,7 @@ def _example_value(kind: inspect.Type, name: str = "") -> Any:
             return _example_value(kind.types[0], name)
         case inspect.StructType() | inspect.DataclassType():
             if kind.cls in _PARTS:
-                return as_json(_PARTS[kind.cls])
+                return to_plain_data(_PARTS[kind.cls])
             return {
                 field.encode_name: _example_value(field.type, field.name) for field in kind.fields if field.required
             }

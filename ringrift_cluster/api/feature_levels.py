@@ -6,11 +6,11 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
-from statemachine.commands import Command, Effect, kind_of, level_of, unwrap_command
+from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
@@ -44,7 +44,7 @@ def required_level(command: Command) -> int:
     effect = unwrap_command(command)
     if isinstance(effect, ChangeSetting):
         return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
-    return level_of(effect)
+    return required_feature_level(effect)
 
 
 def describe_feature(effect: Effect) -> str:
@@ -57,10 +57,10 @@ def describe_feature(effect: Effect) -> str:
             if effect.name == "rentals"
             else f"the setting {effect.name}"
         )
-    return FEATURE_NAMES.get(type(effect)) or f"the command {kind_of(effect)}"
+    return FEATURE_NAMES.get(type(effect)) or f"the command {command_wire_name(effect)}"
 
 
-async def feature_level_errors(call: Call, commands: Iterable[Command]) -> dict[int, str]:
+async def feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:
     """Return an error message, by command index, for each command that requires a higher feature level."""
     state = call.services.replica.live_state()
     if state and state.cluster.feature_level >= SUPPORTED_FEATURE_LEVEL:

@@ -25,8 +25,8 @@ import msgspec
 from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
-from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.writes import record_act
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.writes import record_audit_event
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import NOT_SENT
@@ -35,15 +35,15 @@ from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, Incomplete
 from ringrift_cluster.relay.protocol import (
     MAX_BODY_BYTES,
     MAX_QUERY_CHARS,
-    AllowedRequest,
-    AnswerHead,
+    AllowedRoute,
     ChannelDecoder,
     RelayedCaller,
+    ResponseHead,
     TunnelRequest,
-    allowed_request,
-    decode_head,
+    decode_response_head,
     encode_frame,
     encode_message,
+    find_allowed_route,
 )
 from ringrift_cluster.relay.server import NoChannel, NoResponse, TunnelBusy
 from statemachine.cluster.tokens import GRANTS
@@ -105,18 +105,18 @@ class NodeResponse:
     `pieces` yields the body in chunks, and raises BrokenOff if it is interrupted. Empty chunks are keep-alives.
     """
 
-    head: AnswerHead
+    head: ResponseHead
     pieces: AsyncGenerator[bytes, None]
     leave: Callable[[], Awaitable[None]]
 
 
-class NotForwarded(Problem):
+class RetryableForwardError(Problem):
     """Forwarding failed and is safe to retry, because the request did not reach its target or was a read."""
 
 
-async def forward_request(call: Call, node: str, request: ForwardedRequest) -> NodeResponse:
+async def forward_request(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse:
     """Send a request to `node` by any available route and return the response. Raises Problem on failure."""
-    check_allowed(call, request)
+    check_forwarding_allowed(call, request)
     services = call.services
     state = services.replica.live_state()
     is_self_or_voter = not is_other_node(call, node) or node in voter_addresses(call)
@@ -126,7 +126,7 @@ async def forward_request(call: Call, node: str, request: ForwardedRequest) -> N
     while True:
         try:
             response = await send_directly(call, node, request) or await _send_via_voters(call, node, request)
-        except NotForwarded as problem:
+        except RetryableForwardError as problem:
             if services.monotonic_s() > deadline_s:
                 raise Problem(problem.code, problem.detail) from None
         else:
@@ -134,9 +134,9 @@ async def forward_request(call: Call, node: str, request: ForwardedRequest) -> N
         await asyncio.sleep(PAUSE_S)
 
 
-def check_allowed(call: Call, request: ForwardedRequest) -> AllowedRequest:
+def check_forwarding_allowed(call: RequestContext, request: ForwardedRequest) -> AllowedRoute:
     """Check that the request can be forwarded and that the caller may make it. Raises Problem otherwise."""
-    rule = allowed_request(request.method, request.path)
+    rule = find_allowed_route(request.method, request.path)
     if rule is None:
         raise Problem(
             "forbidden",
@@ -160,16 +160,16 @@ def _wait_exceeds_limit(query: str) -> bool:
         return False  # The target node reports a non-numeric value.
 
 
-async def send_directly(call: Call, node: str, request: ForwardedRequest) -> NodeResponse | None:
+async def send_directly(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse | None:
     """Send the request if `node` is this node or has a tunnel to it, and return None otherwise. Raises Problem."""
     services = call.services
     tunnel, own_app = services.links.tunnel_server, services.links.own_app
     is_local = node == services.replica.status().node_id
     if (own_app is None or not is_local) and (tunnel is None or node not in tunnel.channels):
         return None
-    if check_allowed(call, request).scope is Scope.ADMIN:
+    if check_forwarding_allowed(call, request).scope is Scope.ADMIN:
         # Record the action here, because a non-voting target learns the caller's identity only from this voter.
-        await record_act(call, f"relay {request.method} {request.path}", node)
+        await record_audit_event(call, f"relay {request.method} {request.path}", node)
     caller = RelayedCaller(call.caller.name, call.caller.scope, call.caller.peer)
     tunnel_request = TunnelRequest("0", request.method, request.path, request.query, request.body, caller)
     if own_app is not None and is_local:
@@ -202,7 +202,7 @@ async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
         raise
 
 
-async def _send_via_voters(call: Call, node: str, request: ForwardedRequest) -> NodeResponse:
+async def _send_via_voters(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse:
     """Forward the request through another voter. Raises Problem, or NotForwarded if no voter can reach the node."""
     services, voters = call.services, voter_addresses(call)
     status = services.replica.status()
@@ -211,14 +211,14 @@ async def _send_via_voters(call: Call, node: str, request: ForwardedRequest) -> 
     last_used = services.links.channel_voters.get(node)
     other_voters = [voter for voter in voters if voter != status.node_id]
     other_voters.sort(key=lambda voter: (voter != last_used, voter not in status.voters_heard, voter))
-    problem = NotForwarded(
+    problem = RetryableForwardError(
         "unreachable",
         f"node {node!r} has no tunnel to a reachable voter; check that it is running, and see GET /relay/status",
     )
     for voter in [node] if node in voters else other_voters:
         try:
             response = await _send_via_voter(call, services.links.http, voters[voter], node, request)
-        except NotForwarded as error:
+        except RetryableForwardError as error:
             problem = error if error.code != "no_channel" else problem
             continue
         services.links.channel_voters[node] = voter
@@ -228,7 +228,7 @@ async def _send_via_voters(call: Call, node: str, request: ForwardedRequest) -> 
 
 
 async def _send_via_voter(
-    call: Call, http: httpx.AsyncClient, url: str, node: str, request: ForwardedRequest
+    call: RequestContext, http: httpx.AsyncClient, url: str, node: str, request: ForwardedRequest
 ) -> NodeResponse:
     """Forward the request through the voter at `url`. Raises Problem or NotForwarded on failure."""
     body = msgspec.json.decode(request.body) if request.body else None
@@ -247,10 +247,10 @@ async def _send_via_voter(
         response = await http.send(http_request, stream=True)
     except NOT_SENT as error:
         log.info("event=voter_not_asked url=%s to=%s reason=%s", url, node, error)
-        raise NotForwarded("no_channel", f"the voter at {url} cannot be reached") from None
+        raise RetryableForwardError("no_channel", f"the voter at {url} cannot be reached") from None
     except httpx.HTTPError as error:
         if request.method == "GET":
-            raise NotForwarded("no_channel", f"the voter at {url} did not respond") from None
+            raise RetryableForwardError("no_channel", f"the voter at {url} did not respond") from None
         raise _no_response_problem(
             request, f"the voter that forwards requests to {node} did not respond: {error!r}"
         ) from None
@@ -259,10 +259,12 @@ async def _send_via_voter(
             problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
             await response.aclose()
             if problem.code in NOT_FORWARDED:
-                raise NotForwarded(problem.code, problem.detail)
+                raise RetryableForwardError(problem.code, problem.detail)
             raise Problem(problem.code if problem.code in ERROR_KINDS else "unreachable", problem.detail)
         chunks = _frame_payloads(response)
-        return NodeResponse(decode_head(await anext(chunks, b"")), _translate_stream_errors(chunks), response.aclose)
+        return NodeResponse(
+            decode_response_head(await anext(chunks, b"")), _translate_stream_errors(chunks), response.aclose
+        )
     except (httpx.HTTPError, BrokenFrame) as error:
         await response.aclose()
         raise _no_response_problem(
@@ -330,7 +332,7 @@ async def _read_error_body(answer: NodeResponse) -> bytes:
     return body
 
 
-def _buffered_response(head: AnswerHead, body: bytes) -> NodeResponse:
+def _buffered_response(head: ResponseHead, body: bytes) -> NodeResponse:
     async def pieces() -> AsyncGenerator[bytes, None]:
         yield body
 
@@ -363,7 +365,7 @@ class ForwardedResponse(StreamingResponse):
             await self._leave()
 
 
-def as_response(answer: NodeResponse) -> ForwardedResponse:
+def to_streaming_response(answer: NodeResponse) -> ForwardedResponse:
     return ForwardedResponse(answer.pieces, answer.leave, answer.head.media_type, answer.head.status)
 
 
@@ -379,7 +381,7 @@ def as_framed_response(answer: NodeResponse) -> ForwardedResponse:
     return ForwardedResponse(frames(), answer.leave, FRAMES_MEDIA_TYPE)
 
 
-def with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
+def response_with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
     """Return a response that raises BrokenOff if it is not complete within `seconds`, regardless of keep-alives."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + seconds
@@ -404,18 +406,18 @@ def with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
 # Helpers for routes that may forward their request
 
 
-def is_other_node(call: Call, node: str | None) -> bool:
+def is_other_node(call: RequestContext, node: str | None) -> bool:
     """Return whether `node` is set and identifies a node other than this one."""
     return bool(node) and node != call.services.replica.status().node_id
 
 
-async def post_to_node(call: Call, node: str | None, path: str, body: Struct) -> ForwardedResponse:
+async def post_to_node(call: RequestContext, node: str | None, path: str, body: Struct) -> ForwardedResponse:
     """Forward a POST request to another node and return its response. Raises Problem on failure."""
-    return as_response(
+    return to_streaming_response(
         await forward_request(call, node or "", ForwardedRequest("POST", path, body=msgspec.json.encode(body)))
     )
 
 
-def voter_addresses(call: Call) -> dict[str, str]:
+def voter_addresses(call: RequestContext) -> dict[str, str]:
     """Return the HTTP addresses of all voters, including this node if it is one."""
     return voter_urls_from_state(call.services.replica.live_state()) or dict(call.services.voters)

@@ -5,7 +5,7 @@ A route declares only what cannot be derived:
     responses=produces({"text/plain": "Lines of the log."})     a response that is not JSON
     responses=refuses(Code.PAUSED)                              an error that is specific to this route
 
-`complete` adds everything else to the document that FastAPI generates.
+`complete_openapi_document` adds everything else to the document that FastAPI generates.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from msgspec import Struct
 from ringrift_cluster.api import examples
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol import problems
-from ringrift_cluster.protocol.base import Cursor, View, as_json
+from ringrift_cluster.protocol.base import Cursor, View, to_plain_data
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.errors import Code
 
@@ -46,7 +46,7 @@ def refuses(*codes: str) -> Responses:
     return responses
 
 
-def produces(media: dict[str, str], *codes: str, statuses: Sequence[int] = (200,)) -> Responses:
+def declare_response_media(media: dict[str, str], *codes: str, statuses: Sequence[int] = (200,)) -> Responses:
     """Return a `responses=` value for a non-Struct response. `media` maps media types to descriptions.
 
     `codes` are the error codes of the route.
@@ -58,40 +58,43 @@ def produces(media: dict[str, str], *codes: str, statuses: Sequence[int] = (200,
     return {**refuses(*codes), **{status: {"content": content} for status in statuses}}
 
 
-def consumes(media: str) -> dict[str, Any]:
+def declare_binary_body(media: str) -> dict[str, Any]:
     """Return an `openapi_extra=` value that declares a binary request body, which the route reads itself."""
     content = {media: {"schema": {"type": "string", "format": "binary"}}}
     return {"requestBody": {"required": True, "content": content}}
 
 
-def complete(document: dict[str, Any], routes: Iterable[ApiRoute]) -> dict[str, Any]:
+def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRoute]) -> dict[str, Any]:
     """Add the Struct schemas and the error responses to the OpenAPI document that FastAPI generated."""
     documented_routes = [route for route in routes if route.include_in_schema]
-    schemas, components = _schemas(documented_routes)
+    schemas, components = _build_type_schemas(documented_routes)
     for route in documented_routes:
         for method in route.methods:
             operation = document["paths"][route.path_format][method.lower()]
             operation |= {
                 "operationId": _operation_id(route),
-                "parameters": [*operation.get("parameters", ()), *_parameters(route.query, schemas, components)],
-                "responses": _responses(route, schemas),
+                "parameters": [
+                    *operation.get("parameters", ()),
+                    *_build_parameter_specs(route.query, schemas, components),
+                ],
+                "responses": _build_route_responses(route, schemas),
             }
             if route.bodies:
-                content = {"schema": _any_of(route.bodies, schemas), "example": body_example(route)}
+                content = {"schema": _union_schema(route.bodies, schemas), "example": body_example(route)}
                 operation["requestBody"] = {"required": True, "content": {JSON: content}}
             if route.scope is not None:
                 operation |= {"security": [{}, {"token": []}], "x-scope": route.scope}
                 operation["description"] += f"\n\nRequires the `{route.scope}` scope if authentication is enabled."
     for kind in {route.query for route in documented_routes if route.query is not None}:
         # The query Struct's fields are listed as parameters, so nothing refers to its schema.
-        del components[_component(schemas[kind])]
+        del components[_component_name(schemas[kind])]
     document["components"]["schemas"] = components
     return document
 
 
 def body_example(route: ApiRoute) -> Any:
     """Return the example request body of a route as plain data."""
-    return as_json(examples.EXAMPLES[route.bodies[0]])
+    return to_plain_data(examples.EXAMPLES[route.bodies[0]])
 
 
 def success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
@@ -99,7 +102,7 @@ def success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
     declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
     if not route.answers:
         return {status: response["content"] for status, response in declared.items()}
-    example = as_json(examples.example_response(route.answers[0], route.bodies))
+    example = to_plain_data(examples.example_response(route.answers[0], route.bodies))
     return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
@@ -128,11 +131,11 @@ def _error_codes(route: ApiRoute) -> Iterator[str]:
         yield from response.get("codes", ())
 
 
-def _responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
+def _build_route_responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
     responses: dict[int, dict[str, Any]] = {}
     for status, content in success_responses(route).items():
         if route.answers:
-            content = {JSON: {"schema": _any_of(route.answers, schemas), **content[JSON]}}
+            content = {JSON: {"schema": _union_schema(route.answers, schemas), **content[JSON]}}
         responses[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
     by_status: dict[int, dict[str, None]] = {}
     for code in _error_codes(route):
@@ -149,7 +152,7 @@ def _operation_id(route: ApiRoute) -> str:
     return re.sub(r"[^a-z0-9]+", "_", name.lower()).strip("_")
 
 
-def _schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dict[str, Any]]:
+def _build_type_schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dict[str, Any]]:
     """Return the schema of each type, and the named components that the schemas refer to."""
     kinds: dict[Any, None] = {ProblemDocument: None}
     for route in routes:
@@ -162,19 +165,21 @@ def _schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dict[str, Any]
     return dict(zip(kinds, schemas, strict=True)), components
 
 
-def _any_of(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:
+def _union_schema(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:
     return schemas[kinds[0]] if len(kinds) == 1 else {"anyOf": [schemas[kind] for kind in kinds]}
 
 
-def _component(reference: dict[str, Any]) -> str:
+def _component_name(reference: dict[str, Any]) -> str:
     return str(reference["$ref"].rpartition("/")[2])
 
 
-def _parameters(kind: type[Struct] | None, schemas: dict[Any, Any], components: dict[str, Any]) -> list[dict[str, Any]]:
+def _build_parameter_specs(
+    kind: type[Struct] | None, schemas: dict[Any, Any], components: dict[str, Any]
+) -> list[dict[str, Any]]:
     if kind is None:
         return []
     parameters = []
-    for name, schema in components[_component(schemas[kind])]["properties"].items():
+    for name, schema in components[_component_name(schemas[kind])]["properties"].items():
         parameter: dict[str, Any] = {"name": name, "in": "query", "required": False, "schema": schema}
         if "description" in schema:
             parameter["description"] = schema["description"]

@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from executors.text.suggestions import known_names
-from ringrift_cluster.api.call import Call
+from executors.text.suggestions import known_names_hint
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.protocol.base import Cursor, View
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
@@ -24,11 +24,11 @@ R = TypeVar("R", bound=Struct)
 
 #: Maximum number of rows that one page examines, so that a read does not block the state machine's thread for long.
 MAX_SCANNED_ROWS = 5_000
-#: Maximum time that one query of `read_each` spends on the state machine's thread.
+#: Maximum time that one query of `read_state_per_key` spends on the state machine's thread.
 SLICE_S = 0.01
 
 
-async def read_state(call: Call, query: Callable[[State], T], view: View = View()) -> T:
+async def read_state(call: RequestContext, query: Callable[[State], T], view: View = View()) -> T:
     """Run a short, pure query on the cluster state at the consistency that `view` specifies.
 
     The query may run on the thread that applies Raft log entries. A Problem that it raises propagates to the caller.
@@ -49,8 +49,8 @@ async def read_state(call: Call, query: Callable[[State], T], view: View = View(
     return read.value
 
 
-async def read_each(
-    call: Call, things: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
+async def read_state_per_key(
+    call: RequestContext, things: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
 ) -> list[T]:
     """Run `query` for each key that `things` returns, splitting the work into several reads if it is slow.
 
@@ -84,9 +84,9 @@ def split_commas(text: str) -> tuple[str, ...]:
     return tuple(part for part in (p.strip() for p in text.split(",")) if part)
 
 
-def unknown_config(key: str, known: Iterable[str]) -> Problem:
+def unknown_config_error(key: str, known: Iterable[str]) -> Problem:
     """Return the error for an unknown game config, which lists the existing configs."""
-    hint = known_names(key, known) or "; run `ringrift-node settings seed fleet` to create game configs"
+    hint = known_names_hint(key, known) or "; run `ringrift-node settings seed fleet` to create game configs"
     return Problem(Code.NOT_FOUND, f"unknown game config {key!r}{hint}")
 
 
@@ -94,11 +94,11 @@ def requested_configs(state: State, config: str) -> list[str]:
     """Return `[config]`, or all game configs if `config` is empty. Raises Problem if the config is unknown."""
     known_configs = sorted({*state.configs(), *state.totals, *state.index.standings})
     if config and config not in {*known_configs, *(group for _, group, _ in state.index.groups())}:
-        raise unknown_config(config, known_configs)
+        raise unknown_config_error(config, known_configs)
     return [config] if config else known_configs
 
 
-def check_status(status: str, known: type[StrEnum]) -> None:
+def validate_status_filter(status: str, known: type[StrEnum]) -> None:
     """Raise Problem if a filter's `status` is not a member of the enum `known`."""
     if status and status not in set(known):
         raise Problem(Code.INVALID, f"unknown status {status!r}; expected one of {', '.join(known)}")

@@ -33,8 +33,8 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
 from starlette.types import Send
 
-from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.dependencies import STREAM, open_stream, unsupported_dependencies
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.dependencies import STREAM, reserve_stream_slot, unsupported_dependencies
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
@@ -69,27 +69,27 @@ register_url_convertor("any", _AnyPathConvertor())
 
 
 @dataclass(frozen=True, slots=True)
-class DecodedBy:
+class CustomBodyDecoder:
     """Sets a custom decoder for JSON whose type depends on its shape: `Body[Annotated[A | list[A], DecodedBy(f)]]`."""
 
     decode: Callable[[bytes], object]
 
 
-def members(hint: Any) -> tuple[Any, ...]:
+def annotation_member_types(hint: Any) -> tuple[Any, ...]:
     """Return the Struct types and list types in an annotation, excluding Response classes."""
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     kinds = get_args(kind) if get_origin(kind) in (Union, UnionType) else (kind,)
     return tuple(member for member in kinds if not (isinstance(member, type) and issubclass(member, Response)))
 
 
-def read_query(raw: bytes, kind: type[Struct]) -> Struct:
+def decode_query_string(raw: bytes, kind: type[Struct]) -> Struct:
     """Decode a query string into a Struct. Raises Problem, naming the parameter, if the query is invalid."""
     try:
         parameters = parse_qsl(raw.decode("latin-1"), keep_blank_values=True, max_num_fields=64)
         pairs = dict(parameters)
         if len(pairs) < len(parameters):
             raise ValueError("a parameter is specified more than once")
-        return decoding.decode_values(pairs, kind)
+        return decoding.convert_string_values(pairs, kind)
     except ValueError as error:  # Includes Undecodable.
         raise Problem(Code.INVALID, f"invalid query: {error}") from None
 
@@ -99,14 +99,14 @@ class _BodyReader:
 
     def __init__(self, hint: Any) -> None:
         annotations = {type(annotation): annotation for annotation in hint.__metadata__}
-        custom_decoder: DecodedBy | None = annotations.get(DecodedBy)
-        self.kinds = members(hint)
+        custom_decoder: CustomBodyDecoder | None = annotations.get(CustomBodyDecoder)
+        self.kinds = annotation_member_types(hint)
         self._kind: Any = reduce(or_, self.kinds)
         self._old: LegacyReport | None = annotations.get(LegacyReport)
         self._decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
         self._decode_msgpack = None if custom_decoder else msgspec.msgpack.Decoder(self._kind).decode
 
-    async def read(self, call: Call) -> object:
+    async def read(self, call: RequestContext) -> object:
         """Read and decode the request body. Raises Problem if it is invalid."""
         raw = await call.body()
         media = call.headers.get(b"content-type")
@@ -118,7 +118,7 @@ class _BodyReader:
                 return decoding.decode_msgpack(self._decode_msgpack, raw, self._kind)
             return decoding.decode_json(self._decode_json, raw, self._kind)
         except decoding.Undecodable as error:
-            payload = decoding.decode_plain(raw) if self._old is not None else None
+            payload = decoding.decode_untyped_json(raw) if self._old is not None else None
             if self._old is None or not is_legacy_report(payload):
                 raise self._invalid_body_problem(error) from None
             translated = await _translate_legacy_report(call, self._old, payload)
@@ -133,7 +133,7 @@ class _BodyReader:
         return Problem(Code.INVALID, f"invalid request body: {error}{example}")
 
 
-async def _translate_legacy_report(call: Call, old: LegacyReport, given: dict[str, Any]) -> dict[str, Any]:
+async def _translate_legacy_report(call: RequestContext, old: LegacyReport, given: dict[str, Any]) -> dict[str, Any]:
     """Convert a report in the legacy worker format to the current format. Raises Refused."""
     node = str(given.get("node_id") or call.caller.peer)
     # Use a linearizable read, because the worker may have claimed the item through another node.
@@ -176,12 +176,12 @@ class ApiRoute(APIRoute):
         self.scope = next(iter(scopes), None)
         self.reads = "state" in hints
         self.streams = any(dependency is STREAM for dependency in self.dependencies)
-        self.query: type[Struct] | None = members(hints["query"])[0] if "query" in hints else None
+        self.query: type[Struct] | None = annotation_member_types(hints["query"])[0] if "query" in hints else None
         #: The types of the JSON response.
-        self.answers = members(hints["return"])
+        self.answers = annotation_member_types(hints["return"])
         self._body = _BodyReader(hints["body"]) if "body" in hints else None
 
-    def under(self, path: str) -> ApiRoute:
+    def alias_at_path(self, path: str) -> ApiRoute:
         """Return an alias of this route at another path."""
         return ApiRoute(
             path,
@@ -200,7 +200,7 @@ class ApiRoute(APIRoute):
         """The accepted types of the request body."""
         return self._body.kinds if self._body is not None else ()
 
-    async def answer(self, call: Call, send: Send) -> None:
+    async def answer(self, call: RequestContext, send: Send) -> None:
         """Handle one request and send the response. Raises Problem, or any exception that the endpoint raises."""
         scope, max_header_bytes = call.scope, call.services.limits.header_bytes
         if sum(map(len, chain(*scope["headers"]))) > max_header_bytes:
@@ -211,17 +211,19 @@ class ApiRoute(APIRoute):
             call.authorize(self.scope)
         arguments: dict[str, Any] = {**scope["path_params"]}
         if self.query is not None:
-            arguments["query"] = read_query(scope["query_string"], self.query)
+            arguments["query"] = decode_query_string(scope["query_string"], self.query)
         if self._body is not None:
             arguments["body"] = await self._body.read(call)
-        with open_stream(call.services) if self.streams else nullcontext():
+        with reserve_stream_slot(call.services) if self.streams else nullcontext():
             if self.reads:
                 view = arguments.get("query", View())
                 result = await read_state(call, lambda state: self.endpoint(state, **arguments), view)
             else:
                 result = await self.endpoint(call, **arguments)
             if isinstance(result, StreamingResponse):
-                result.body_iterator = while_authorized(call, cast(AsyncGenerator[Any, None], result.body_iterator))
+                result.body_iterator = stream_while_authorized(
+                    call, cast(AsyncGenerator[Any, None], result.body_iterator)
+                )
             if isinstance(result, Response):
                 await result(scope, call.receive, send)
                 return
@@ -232,7 +234,7 @@ class ApiRoute(APIRoute):
         await send({"type": "http.response.body", "body": body})
 
 
-async def while_authorized(call: Call, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
+async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
     """Yield the chunks of a stream for as long as the caller's token remains valid."""
     checked_s = call.services.monotonic_s()
     async with aclosing(parts):

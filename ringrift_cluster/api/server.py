@@ -15,8 +15,13 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import LOG_INTERVAL_S
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.members import voter_urls_from_state
-from ringrift_cluster.connections.cross_site import Headers, Names, accepted_host_names, why_refused
-from ringrift_cluster.connections.limits import Connections
+from ringrift_cluster.connections.cross_site import (
+    Headers,
+    NodeHostNames,
+    accepted_host_names,
+    request_rejection_reason,
+)
+from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.connections.listener import HasTransport, HttpListener
 
 log = logging.getLogger("ringrift.api")
@@ -27,7 +32,7 @@ BACKLOG = 2048
 class NodeHttpServer(uvicorn.Server):
     """A uvicorn server with a custom listener. It installs no signal handlers, because the node controls shutdown."""
 
-    def __init__(self, config: uvicorn.Config, connections: Connections, *, clear_too: bool = False) -> None:
+    def __init__(self, config: uvicorn.Config, connections: ConnectionTracker, *, clear_too: bool = False) -> None:
         super().__init__(config)
         self._connections = connections
         self._allow_plaintext = clear_too
@@ -61,7 +66,7 @@ class NodeHttpServer(uvicorn.Server):
 
 
 def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
-    """Return a check that rejects cross-site requests, using `why_refused` with this node's host names.
+    """Return a check that rejects cross-site requests, using `request_rejection_reason` with this node's host names.
 
     The reason is also logged, because monitoring tools usually show only the status code.
     """
@@ -70,12 +75,14 @@ def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
     def guard(method: bytes, headers: Headers) -> str:
         nonlocal quiet_until_s
         local_names = services.names
-        reason = why_refused(method, headers, local_names)
+        reason = request_rejection_reason(method, headers, local_names)
         if reason:
             # Other nodes use the address with which a voter was added, even if its flags have changed since.
             urls = voter_urls_from_state(services.replica.live_state()).values()
             voter_names = accepted_host_names(urlsplit(url).hostname or "" for url in urls)
-            reason = why_refused(method, headers, Names(local_names.hosts | voter_names.hosts, local_names.pages))
+            reason = request_rejection_reason(
+                method, headers, NodeHostNames(local_names.hosts | voter_names.hosts, local_names.pages)
+            )
         if reason and (now_s := services.monotonic_s()) >= quiet_until_s:
             quiet_until_s = now_s + LOG_INTERVAL_S
             log.warning("event=request_refused reason=other_site detail=%s", reason)
@@ -84,8 +91,8 @@ def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
     return guard
 
 
-def http_server(
-    services: Services, connections: Connections, tls: ssl.SSLContext | None, *, clear_too: bool = False
+def create_http_server(
+    services: Services, connections: ConnectionTracker, tls: ssl.SSLContext | None, *, clear_too: bool = False
 ) -> NodeHttpServer:
     """Return a configured server that is not started yet. Set its `should_exit` to stop it.
 

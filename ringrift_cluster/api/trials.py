@@ -74,7 +74,7 @@ class TemplateTrial:
                 return
         raise BrokenOff("this node is shutting down")
 
-    def _publish(self, event: Seen) -> None:
+    def _publish_event(self, event: Seen) -> None:
         # After the node has shut down, the event loop is closed and no client is reading.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._events.put_nowait, event)
@@ -94,16 +94,16 @@ class TemplateTrial:
                 grace_s=body.grace_seconds,
                 program_env_file=self._program_env_file,
             )
-            self._publish(Started(self._node_id, str(trial.folder.path), trial.rendered.argv))
+            self._publish_event(Started(self._node_id, str(trial.folder.path), trial.rendered.argv))
             report = trial.run(
                 stop_after_s=body.stop_after_seconds,
-                on_progress=lambda progress: self._publish(Advanced(progress)),
+                on_progress=lambda progress: self._publish_event(Advanced(progress)),
                 interrupted=self._stopped.is_set,
             )
         except (TrialError, OSError) as error:
-            self._publish(NotTried(str(error)))
+            self._publish_event(NotTried(str(error)))
             return
         output_tails = {
             stream: tail_file(trial.folder.path, stream, TAIL_LINES, TAIL_BYTES) for stream in ("stdout", "stderr")
         }
-        self._publish(Ended(report, **output_tails))
+        self._publish_event(Ended(report, **output_tails))

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import msgspec
 
 from executors.text import decoder_errors
-from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.errors import rejection_problem
+from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.feature_levels import feature_level_errors
-from ringrift_cluster.controllers.health.heartbeat_batches import batches
+from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
@@ -34,7 +34,7 @@ AUDIT_TIMEOUT_S = 2.0
 log = logging.getLogger("ringrift.api")
 
 
-def _authorize_and_encode(call: Call, command: Command) -> CheckedCommand:
+def _authorize_and_encode(call: RequestContext, command: Command) -> CheckedCommand:
     """Authorize and encode a command. An operator command is signed with the name of the caller's token.
 
     Raises Problem if the token does not permit the command, or if a field is invalid.
@@ -53,7 +53,7 @@ def _authorize_and_encode(call: Call, command: Command) -> CheckedCommand:
     return data
 
 
-async def propose(call: Call, commands: Sequence[Command]) -> list[Result]:
+async def propose(call: RequestContext, commands: Sequence[Command]) -> list[Result]:
     """Commit commands in order, in as few Raft log entries as possible, and return one result per command.
 
     Commands that require a higher feature level are rejected here, because an older leader could not decode them.
@@ -67,14 +67,14 @@ async def propose(call: Call, commands: Sequence[Command]) -> list[Result]:
         [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded
     )
     results: list[Result] = []
-    for batch in batches(allowed, len, _BATCH_COMMANDS, _BATCH_BYTES):
-        results += await _commit(call, batch, len(results))
+    for batch in split_into_batches(allowed, len, _BATCH_COMMANDS, _BATCH_BYTES):
+        results += await _commit_batch(call, batch, len(results))
     for index, text in level_errors.items():
         results.insert(index, Rejected(Code.INVALID, text))
     return results
 
 
-async def _commit(call: Call, batch: Sequence[bytes], done: int) -> tuple[Result, ...]:
+async def _commit_batch(call: RequestContext, batch: Sequence[bytes], done: int) -> tuple[Result, ...]:
     try:
         proposed = await call.services.replica.propose(batch)
     except ReplicaError as error:
@@ -88,37 +88,37 @@ async def _commit(call: Call, batch: Sequence[bytes], done: int) -> tuple[Result
     return proposed.results
 
 
-def new_resource_id(call: Call, given: str | None, kind: str) -> str:
+def new_resource_id(call: RequestContext, given: str | None, kind: str) -> str:
     """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
 
 
-async def commit(call: Call, command: Command) -> Outcome:
+async def commit_command(call: RequestContext, command: Command) -> Outcome:
     """Commit one command that is idempotent by its own ID. Raises Problem if it is rejected."""
     (result,) = await propose(call, [command])
     if isinstance(result, Rejected):
-        raise rejection_problem(result)
+        raise rejection_to_problem(result)
     return Outcome(result.value, call.index or 0)
 
 
-async def commit_signed(call: Call, command: Effect) -> Outcome:
+async def commit_with_audit_event(call: RequestContext, command: Effect) -> Outcome:
     """Commit one command. If the caller has a token, an event records the token's name."""
-    return await commit(call, Signed(call.caller.name, command) if call.caller.name else command)
+    return await commit_command(call, Signed(call.caller.name, command) if call.caller.name else command)
 
 
-async def commit_once(call: Call, command: Effect, request_id: str) -> Outcome:
+async def commit_deduplicated(call: RequestContext, command: Effect, request_id: str) -> Outcome:
     """Commit one command, deduplicated by the request ID if the request has one.
 
     For 10 minutes on the cluster clock, a retry returns the result of the first request.
     """
     request = request_id or call.header(REQUEST_ID)
     if not request:
-        return await commit(call, command)
+        return await commit_command(call, command)
     expires = call.services.replica.status().clock_ms + REQUEST_ID_TTL_MS
-    return await commit(call, Once(request=request, expires_at_ms=expires, command=command))
+    return await commit_command(call, Once(request=request, expires_at_ms=expires, command=command))
 
 
-async def commit_all(call: Call, commands: Sequence[Effect]) -> Outcomes:
+async def commit_all(call: RequestContext, commands: Sequence[Effect]) -> Outcomes:
     """Commit several commands, each idempotent by its own ID. A rejection is returned as that command's result."""
     max_commands = call.services.limits.items
     if not 0 < len(commands) <= max_commands:
@@ -128,7 +128,7 @@ async def commit_all(call: Call, commands: Sequence[Effect]) -> Outcomes:
     return Outcomes(outcomes, sum(1 for s in outcomes if s.code), call.index or 0)
 
 
-async def record_act(call: Call, act: str, target: str = "", *, unnamed: str = "") -> None:
+async def record_audit_event(call: RequestContext, act: str, target: str = "", *, unnamed: str = "") -> None:
     """Record an audit event for an action that is not a command. The action is allowed even if there is no leader.
 
     If the caller has no token, the event is attributed to `unnamed`, or skipped if `unnamed` is empty.

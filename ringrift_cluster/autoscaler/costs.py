@@ -82,7 +82,7 @@ def update_rentals(
         else:
             new = None  # An operator has marked the machine as not rented.
         if old is not None and not old.gone and (new is None or new.gone or new.cents != old.cents):
-            _bill(hours, old, now_ms)
+            _accrue_machine_cost(hours, old, now_ms)
             new = replace(new, billed_ms=now_ms) if new is not None else None
         if new is not None:
             machines[name] = new
@@ -97,13 +97,13 @@ def _rental_outside_inventory(
     """Return the rental record of a machine that is not in the inventory, or None if no record is needed."""
     if old is None:
         # The machine's price is unknown. If its name lacks this cluster's ID, it may belong to another cluster.
-        return Rental("", _price("", report) if name.startswith(machine_name_prefix(cluster_id)) else 0, now_ms)
+        return Rental("", _hourly_price("", report) if name.startswith(machine_name_prefix(cluster_id)) else 0, now_ms)
     if old.gone:
         return old if old.billed_ms > now_ms - DAY_MS else None
     return None if name in report.gone else old
 
 
-def _price(machine_type: str, report: ProviderReport) -> int:
+def _hourly_price(machine_type: str, report: ProviderReport) -> int:
     """Return the current hourly price of a machine type, or the highest price if the type is unknown."""
     return report.prices.get(machine_type, 0) if machine_type else max(report.prices.values(), default=0)
 
@@ -120,7 +120,7 @@ def _rental_in_inventory(
         timed_out = state.now_ms - rented.since_ms >= join_timeout_ms(policy)
         join_status = "failed" if timed_out or (gone and machine.provider_id) else join_status
     # The recorded price never falls, because a lower price may apply only to new machines.
-    price = max(rented.cents, _price(rented.type, report)) * report.copies.get(name, 1)
+    price = max(rented.cents, _hourly_price(rented.type, report)) * report.copies.get(name, 1)
     ending_ms = (old.ending_ms or state.now_ms) if rented.ending else 0
     return replace(old, cents=max(old.cents, price), node=join_status, ending_ms=ending_ms, gone=gone)
 
@@ -160,7 +160,7 @@ def trial_launches_left(rentals: Rentals, machine_type: str, starting: Iterable[
     )
 
 
-def _bill(hours: Counter[int], rental: Rental, now_ms: int) -> None:
+def _accrue_machine_cost(hours: Counter[int], rental: Rental, now_ms: int) -> None:
     """Add a machine's cost since it was last billed to the hourly totals in `hours`."""
     start_ms = max(rental.billed_ms, now_ms - MONTH_MS)
     for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1) if rental.cents else ():

@@ -73,7 +73,7 @@ class DrainNode(Struct, frozen=True):
     deadline_ms: int
 
 
-class Destroy(Struct, frozen=True):
+class TerminateMachine(Struct, frozen=True):
     """The step that terminates a machine, including all duplicates that the provider created under its name."""
 
     machines: tuple[ProviderInstance, ...]
@@ -83,7 +83,7 @@ class RemoveMachine(Struct, frozen=True):
     """The step that removes a machine from the inventory."""
 
 
-Step = UpdateMachine | DrainNode | Destroy | RemoveMachine
+Step = UpdateMachine | DrainNode | TerminateMachine | RemoveMachine
 
 
 def group_by_name(
@@ -117,14 +117,14 @@ def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms:
     return rented is not None and now_ms < rented.since_ms + PROVIDER_CALL_TIMEOUT_MS
 
 
-def is_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
+def is_machine_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
     """Check whether a machine that is missing from the provider's listings can be considered gone."""
     return (call is not None and call.none_made) or (
         missing.lists >= MIN_ABSENT_LISTINGS and missing.last_ms - missing.first_ms >= late_ms
     )
 
 
-def next_step(
+def next_machine_step(
     state: State,
     name: str,
     machine: Machine,
@@ -148,10 +148,10 @@ def next_step(
         return RemoveMachine()
     if ending:
         paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
-        if reason := obstacle(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
-            return _drain(state, name, reason, hurry=hurry)
+        if reason := termination_blocked_reason(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
+            return _next_drain_step(state, name, reason, hurry=hurry)
         if call is None or call.verb != "destroy" or _is_destroy_retry_due(state, name, call, instances, late_ms):
-            return Destroy(tuple(instances) or (ProviderInstance(name, machine.provider_id, machine.address),))
+            return TerminateMachine(tuple(instances) or (ProviderInstance(name, machine.provider_id, machine.address),))
         return None
     if instances and machine.provider_id not in {instance.id or name for instance in instances}:
         return UpdateMachine(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
@@ -170,7 +170,7 @@ def _is_destroy_retry_due(
     )
 
 
-def obstacle(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
+def termination_blocked_reason(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
     """Return the reason why a node's machine must not be terminated yet, or an empty string if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
         return f"the node is a voter; run `ringrift-node voters remove {node}` first"
@@ -179,8 +179,11 @@ def obstacle(state: State, node: str, *, over_budget: bool = False, gone: bool =
     alive = is_node_alive(state, node)
     if alive and (jobs := state.index.live_jobs_of(node)):
         return f"the node is running {len(jobs)} job{'s' * (len(jobs) != 1)}"
-    if artifacts := scaling_policy.protected_files(state, node, over_budget=over_budget):
-        return f"the node has the last copy of {last_copies.describe(last_copies.summarize(state, node, artifacts))}"
+    if artifacts := scaling_policy.artifacts_blocking_termination(state, node, over_budget=over_budget):
+        return (
+            f"the node has the last copy of "
+            f"{last_copies.describe_last_copies(last_copies.summarize_last_copies(state, node, artifacts))}"
+        )
     return "the node is not drained yet" if alive and not state.peers[node].draining else ""
 
 
@@ -195,7 +198,7 @@ def _is_written_off(state: State, node: str) -> bool:
     return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= termination_ms)
 
 
-def _drain(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
+def _next_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
     """Return a step that drains a node or sets a deadline for its jobs, or None if neither is still needed."""
     peer = state.peers.get(name)
     if peer is None:
@@ -204,7 +207,7 @@ def _drain(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | 
     return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0) if needs_deadline or not peer.draining else None
 
 
-def listing_warnings(
+def inventory_mismatch_warnings(
     state: State,
     rented: Mapping[str, Rented],
     present: Mapping[str, tuple[ProviderInstance, ...]],
@@ -227,7 +230,7 @@ def listing_warnings(
                 f"the provider lists {len(duplicates)} machines named {name} "
                 f"({', '.join(instance.id for instance in duplicates)}), and each is billed"
             )
-    if unlisted := sorted(name for name, missing in hidden.items() if is_gone(missing, None, late_ms)):
+    if unlisted := sorted(name for name, missing in hidden.items() if is_machine_gone(missing, None, late_ms)):
         yield (
             f"the provider does not list these machines, although their nodes are up: {', '.join(unlisted)}; "
             "check that the provider command lists the same machines on every voter"
@@ -237,7 +240,7 @@ def listing_warnings(
             name in rented
             and rental.ending_ms
             and state.now_ms - rental.ending_ms > late_ms
-            and not obstacle(state, name)
+            and not termination_blocked_reason(state, name)
         ):
             minutes = (state.now_ms - rental.ending_ms) // 60_000
             yield f"{name} still exists {minutes} min after its termination was requested"

@@ -41,7 +41,7 @@ MAX_EXAMINED_ITEMS = 200
 MIN_BUDGET_HOURS = 2
 
 
-class Offer(Struct, frozen=True):
+class MachineOffer(Struct, frozen=True):
     """A machine type that the provider offers."""
 
     type: str
@@ -71,7 +71,7 @@ class ScalingMemory(Struct, frozen=True):
 class ScalingDecision(Struct, frozen=True):
     """The machines to launch and to terminate now, with the reason."""
 
-    rent: tuple[Offer, ...]
+    rent: tuple[MachineOffer, ...]
     #: Machines to terminate, with the reason for each.
     end: Mapping[str, str]
     #: Numbers of schedulable nodes, starting machines, and items that are waiting for a node.
@@ -84,7 +84,9 @@ class ScalingDecision(Struct, frozen=True):
     does: str = ""
 
 
-def decide(state: State, policy: Autoscaling, offers: Sequence[Offer], memory: ScalingMemory) -> ScalingDecision:
+def decide_scaling(
+    state: State, policy: Autoscaling, offers: Sequence[MachineOffer], memory: ScalingMemory
+) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
@@ -119,7 +121,7 @@ def _counts_as_capacity(peer: Peer) -> bool:
 
 def pending_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by work type and resource needs, largest group first."""
-    live, unserved = state.index.live, cache(partial(availability.is_unavailable, state))
+    live, unserved = state.index.live, cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[str, Needs]] = Counter()
     for work_type, _, group in state.index.groups():
         last_key = None
@@ -129,7 +131,7 @@ def pending_demands(state: State) -> list[WaitingDemand]:
                 continue
             if input_obstacle(item, unserved):
                 continue
-            last_key = work_type, state.needs_of(item.spec)
+            last_key = work_type, state.resource_needs(item.spec)
             counts[last_key] += 1
             if work_type in EXCLUSIVE_TYPES:
                 break
@@ -142,13 +144,13 @@ def pending_demands(state: State) -> list[WaitingDemand]:
 def _choose_launches(
     state: State,
     policy: Autoscaling,
-    offers: Sequence[Offer],
+    offers: Sequence[MachineOffer],
     demands: Sequence[WaitingDemand],
     nodes: Sequence[Peer],
     rented: Mapping[str, Rented],
     starting: Sequence[Rented],
     rentals: Rentals,
-) -> tuple[tuple[Offer, ...], str]:
+) -> tuple[tuple[MachineOffer, ...], str]:
     """Return the cheapest machines that can run the pending work, and an explanation of how many were chosen."""
     node_count = len(nodes) + len(starting)
     items = sum(demand.items for demand in demands)
@@ -156,9 +158,11 @@ def _choose_launches(
     healthy_nodes = (replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes)
     expected_nodes = [
         *healthy_nodes,
-        *(_idle_node(facts_by_type[rental.type]) for rental in starting if rental.type in facts_by_type),
+        *(_hypothetical_idle_node(facts_by_type[rental.type]) for rental in starting if rental.type in facts_by_type),
     ]
-    unrunnable = [demand for demand in demands if not any(_can_run(state, node, demand) for node in expected_nodes)]
+    unrunnable = [
+        demand for demand in demands if not any(_can_run_demand(state, node, demand) for node in expected_nodes)
+    ]
     load_summary = (
         f"pending items: {items}, nodes: {node_count}, scale-up threshold: {policy.pending_per_node} items per node"
     )
@@ -181,8 +185,8 @@ def _choose_launches(
         available = ", ".join(offer.type for offer in offers)
         return (), f"{load_summary}; no machine type listed in `types` is available, only {available}"
     trials_by_type = {offer.type: trial_launches_left(rentals, offer.type, starting) for offer in allowed}
-    costs = Costs(state, policy, rented, rentals)
-    chosen: list[Offer] = []
+    costs = BudgetChecker(state, policy, rented, rentals)
+    chosen: list[MachineOffer] = []
     reasons = [load_summary if shortfall > 0 else f"no node can run {unrunnable[0].work_type}"]
     if suspended_types := suspended_machine_types(rentals):
         reasons.append(f"launches of {', '.join(suspended_types)} are suspended because the last machines never joined")
@@ -192,7 +196,8 @@ def _choose_launches(
         fits = [
             offer
             for offer in allowed
-            if offer.type not in suspended_types and _can_run(state, _idle_node(offer.facts), demand)
+            if offer.type not in suspended_types
+            and _can_run_demand(state, _hypothetical_idle_node(offer.facts), demand)
         ]
         if not fits:
             reasons.append(
@@ -202,7 +207,7 @@ def _choose_launches(
         offer = min(fits, key=lambda offer: (offer.cents, offer.type))
         for _ in range(-(-demand.items // policy.pending_per_node)):
             if len(chosen) == launch_count:
-                return tuple(chosen), _join_distinct(reasons)
+                return tuple(chosen), _join_distinct_reasons(reasons)
             if (trials := trials_by_type[offer.type]) == 0:
                 reasons.append(f"no more {offer.type} machines are launched until one has joined the cluster")
                 break
@@ -213,15 +218,15 @@ def _choose_launches(
             costs.hour += offer.cents
             if trials is not None:
                 trials_by_type[offer.type] = trials - 1
-    return tuple(chosen), _join_distinct(reasons)
+    return tuple(chosen), _join_distinct_reasons(reasons)
 
 
-def _join_distinct(reasons: Sequence[str]) -> str:
+def _join_distinct_reasons(reasons: Sequence[str]) -> str:
     """Join reasons without duplicates, because several demands can reach the same limit."""
     return "; ".join(dict.fromkeys(reasons))
 
 
-class Costs:
+class BudgetChecker:
     """Compares the cost of all rented machines with the budgets."""
 
     def __init__(self, state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> None:
@@ -256,13 +261,13 @@ class Costs:
 
 def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
-    costs = Costs(state, policy, rented, rentals)
+    costs = BudgetChecker(state, policy, rented, rentals)
     return bool(costs.exceeded_budget(costs.hour))
 
 
 def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one within an hour."""
-    costs = Costs(state, policy, rented, rentals)
+    costs = BudgetChecker(state, policy, rented, rentals)
     return costs.hour > policy.budget_cents or bool(costs.exceeded_budget(costs.hour))
 
 
@@ -274,21 +279,21 @@ def _failed_or_unaffordable(
     failed = {name for name in rented if name in records and records[name].node == "failed"}
     for name in failed:
         yield name, f"no node joined from {name} within {(state.now_ms - rented[name].since_ms) // 60_000} min"
-    costs = Costs(state, policy, rented, memory.rentals)
+    costs = BudgetChecker(state, policy, rented, memory.rentals)
     remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]
     for name in sorted(remaining, key=lambda name: (len(state.index.live_jobs_of(name)), -costs.of[name], name)):
         budget_message = costs.exceeded_budget(sum(costs.of[entry] for entry in remaining))
-        if budget_message and not _must_stay(state, name, over_budget=True):
+        if budget_message and not _must_keep_machine(state, name, over_budget=True):
             remaining.remove(name)
             yield name, f"{budget_message}, and the remaining budget does not cover all machines for another hour"
 
 
-def _idle_node(facts: PeerFacts) -> Peer:
+def _hypothetical_idle_node(facts: PeerFacts) -> Peer:
     """Return a hypothetical idle node with the given resources."""
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
-def _can_run(state: State, node: Peer, demand: WaitingDemand) -> bool:
+def _can_run_demand(state: State, node: Peer, demand: WaitingDemand) -> bool:
     """Check whether a node could run an item of this demand if the node were idle."""
     return placement_obstacle(node, demand.work_type, demand.needs, (), state.limits) is None
 
@@ -317,7 +322,7 @@ def _choose_idle_machine(
         remaining_nodes = sum(peer.status is PeerStatus.ALIVE and peer.peer != name for peer in nodes)
         # Terminating the machine of a dead node does not reduce the number of schedulable nodes.
         spare = remaining_nodes >= policy.min_nodes or all(peer.peer != name for peer in nodes)
-        if spare and not _must_stay(state, name, over_budget=over_budget and rental.cents > 0):
+        if spare and not _must_keep_machine(state, name, over_budget=over_budget and rental.cents > 0):
             node_status = (
                 "its node was removed" if missed is None else f"missed {missed} heartbeat{'s' * (missed != 1)}"
             )
@@ -328,14 +333,14 @@ def _choose_idle_machine(
     return {name: reason}
 
 
-def _must_stay(state: State, name: str, *, over_budget: bool) -> bool:
+def _must_keep_machine(state: State, name: str, *, over_budget: bool) -> bool:
     """Check whether a machine is a voter, or is unreachable and has the last copy of a file."""
     if any(voter.node == name for voter in state.voters.voters):
         return True
-    return not is_node_alive(state, name) and bool(protected_files(state, name, over_budget=over_budget))
+    return not is_node_alive(state, name) and bool(artifacts_blocking_termination(state, name, over_budget=over_budget))
 
 
-def idle_since(
+def idle_start_times(
     state: State, previous: Mapping[str, int], rented: Mapping[str, Rented], rentals: Rentals
 ) -> dict[str, int]:
     """Return the time since which each rented machine has been idle, except for machines that have yet to join.
@@ -354,12 +359,12 @@ def idle_since(
     return {name: state.now_ms if live(name) else previous.get(name, last_active_ms[name]) for name in names}
 
 
-def protected_files(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
+def artifacts_blocking_termination(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
     """Return the artifacts that block a machine's termination because it has their last copy.
 
     If the budget is exceeded, game files block the termination only for one copying period.
     """
-    artifacts = last_copies.on_node(state, node) if node in state.peers else []
+    artifacts = last_copies.last_copies_on_node(state, node) if node in state.peers else []
     if not over_budget:
         return artifacts
     expired_ms = state.now_ms - last_copies.COPY_MS

@@ -24,7 +24,7 @@ from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
-from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
+from ringrift_cluster.autoscaler.policy import MachineOffer, build_peer_facts
 
 QUERY_TIMEOUT_S = 60.0
 #: Launching a cloud machine can take several minutes.
@@ -35,7 +35,7 @@ class ProviderFailed(Exception):  # noqa: N818 - named after the outcome
     """A provider call failed. The call may still have taken effect."""
 
 
-class SoldOut(ProviderFailed):
+class MachineTypeUnavailable(ProviderFailed):
     """The requested machine type is unavailable, and the provider did not create a machine."""
 
 
@@ -60,7 +60,7 @@ class ListedMachine(Struct, frozen=True):
     #: Set only by `create`: the reason why the type is unavailable and no machine was created.
     sold_out: str = ""
 
-    def present(self) -> ProviderInstance:
+    def to_provider_instance(self) -> ProviderInstance:
         name, number = ("" if value is None else str(value) for value in (self.name, self.id))
         return ProviderInstance(name, number, self.address or "")
 
@@ -84,7 +84,7 @@ class Provider:
     def __init__(self, command: Sequence[str]) -> None:
         self._command = [part.replace("{python}", sys.executable) for part in command]
 
-    async def types(self) -> list[Offer]:
+    async def types(self) -> list[MachineOffer]:
         machine_types = await self._ask("types", None, list[MachineType], QUERY_TIMEOUT_S)
         # If a type is listed more than once, assume its highest price.
         by_name = {
@@ -92,7 +92,7 @@ class Provider:
             for machine_type in sorted(machine_types, key=lambda machine_type: machine_type.price_per_hour)
         }
         return [
-            Offer(
+            MachineOffer(
                 machine_type.type,
                 math.ceil(round(machine_type.price_per_hour * 100, 6)),
                 build_peer_facts(
@@ -107,14 +107,17 @@ class Provider:
         ]
 
     async def list(self) -> list[ProviderInstance]:
-        return [machine.present() for machine in await self._ask("list", None, list[ListedMachine], QUERY_TIMEOUT_S)]
+        return [
+            machine.to_provider_instance()
+            for machine in await self._ask("list", None, list[ListedMachine], QUERY_TIMEOUT_S)
+        ]
 
     async def create(self, request: LaunchRequest) -> ProviderInstance:
         """Launch a machine. Raises SoldOut if the provider confirms that it created nothing."""
         machine: ListedMachine = await self._ask("create", request, ListedMachine, CREATE_TIMEOUT_S)
         if machine.sold_out:
-            raise SoldOut(machine.sold_out)
-        return machine.present()
+            raise MachineTypeUnavailable(machine.sold_out)
+        return machine.to_provider_instance()
 
     async def destroy(self, machine: ProviderInstance) -> None:
         await self._ask("destroy", machine, None, CREATE_TIMEOUT_S)

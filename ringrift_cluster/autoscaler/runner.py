@@ -21,17 +21,17 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_timeout_ms
 from ringrift_cluster.autoscaler.instances import (
-    Destroy,
     DrainNode,
     ProviderCall,
     ProviderInstance,
     RemoveMachine,
     Step,
+    TerminateMachine,
     UpdateMachine,
 )
-from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision
-from ringrift_cluster.autoscaler.provider import LaunchRequest, Provider, ProviderFailed, SoldOut
-from ringrift_cluster.autoscaler.reconcile import LeaderMemory, ProviderView, ScalingPlan, plan
+from ringrift_cluster.autoscaler.policy import MachineOffer, ScalingDecision
+from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
+from ringrift_cluster.autoscaler.reconcile import LeaderScalingState, ProviderView, ScalingPlan, build_scaling_plan
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
@@ -108,17 +108,17 @@ class Autoscaler:
         self._tasks: set[asyncio.Task[None]] = set()
         #: The `autoscaling` setting as of the last poll.
         self._setting = Autoscaling()
-        self._forget()
+        self._reset_leader_state()
 
-    def _forget(self) -> None:
+    def _reset_leader_state(self) -> None:
         """Reset the in-memory state to that of a new leader."""
         self.decision = None
-        self._known = LeaderMemory()
+        self._known = LeaderScalingState()
         #: The version of the `rentals` setting that the last plan replaces; None if the plan does not change it.
         self._rentals_version: int | None = None
         #: Time of the most recent termination, or the time at which this node became the leader.
         self._ended_at_ms = -1
-        self._offers: list[Offer] = []
+        self._offers: list[MachineOffer] = []
         self._offers_command: tuple[str, ...] = ()
         self._offers_at_s = 0.0
         #: Machine types that failed to launch, with the time until which each is skipped and the error.
@@ -138,7 +138,7 @@ class Autoscaler:
             status = self._replica.status()
             if status.role != "leader" or not status.ready:
                 report.mark_idle()
-                self._forget()
+                self._reset_leader_state()
                 await asyncio.sleep(CHECK_INTERVAL_S)
             else:
                 try:
@@ -147,9 +147,9 @@ class Autoscaler:
                 except (ReplicaError, ProviderFailed) as error:
                     report.record_failure(error)
                     log.warning("event=scaling_failed error=%s", error)
-                await self._pause()
+                await self._wait_for_next_poll()
 
-    async def _pause(self) -> None:
+    async def _wait_for_next_poll(self) -> None:
         """Wait until the next poll is due or the `autoscaling` setting changes."""
         until = self._monotonic_s() + self._poll_interval_s
         while self._monotonic_s() < until:
@@ -173,8 +173,13 @@ class Autoscaler:
                 listed = await provider.list()
             except ProviderFailed as error:
                 failure = error
-        scaling_plan = (await self._replica.read(lambda state: self._plan(state, policy, listed, asked_ms))).value
-        report.enabled, report.does = policy.enabled, "; ".join(self._sentences(policy, scaling_plan, failure))
+        scaling_plan = (
+            await self._replica.read(lambda state: self._compute_scaling_plan(state, policy, listed, asked_ms))
+        ).value
+        report.enabled, report.does = (
+            policy.enabled,
+            "; ".join(self._status_message_parts(policy, scaling_plan, failure)),
+        )
         self.decision = replace(scaling_plan.decision, does=report.does)
         if self._replica.status().role != "leader":
             return  # Leadership changed while waiting for the provider.
@@ -185,7 +190,7 @@ class Autoscaler:
         if failure is not None:
             raise failure
 
-    def _plan(
+    def _compute_scaling_plan(
         self, state: State, policy: Autoscaling, listed: list[ProviderInstance] | None, asked_ms: int
     ) -> ScalingPlan:
         if self._ended_at_ms < 0:
@@ -202,7 +207,7 @@ class Autoscaler:
             calls=self._calls,
             ended_at_ms=self._ended_at_ms,
         )
-        scaling_plan = plan(state, policy, memory, view)
+        scaling_plan = build_scaling_plan(state, policy, memory, view)
         self._rentals_version = None
         if state.cluster.feature_level >= RENTALS_LEVEL and scaling_plan.known.rentals != state.rentals:
             setting = state.settings.get("rentals")
@@ -226,7 +231,7 @@ class Autoscaler:
             return error
         return None
 
-    def _sentences(
+    def _status_message_parts(
         self, policy: Autoscaling, scaling_plan: ScalingPlan, failure: ProviderFailed | None
     ) -> Iterator[str]:
         """Yield the parts of the status message: the decision and its reason, then any warnings and errors."""
@@ -247,33 +252,33 @@ class Autoscaler:
         self, provider: Provider, policy: Autoscaling, scaling_plan: ScalingPlan, *, may_rent: bool
     ) -> None:
         """Execute a plan. A change that loses to a concurrent update is planned again in the next poll."""
-        await self._keep(scaling_plan.known.rentals)
+        await self._save_rentals_setting(scaling_plan.known.rentals)
         for name, machine in scaling_plan.returned.items():
             log.warning("event=machine_returned machine=%s type=%s", name, machine.rented and machine.rented.type)
             await self._put(name, machine, None)
         for name, step in scaling_plan.steps.items():
-            await self._take(provider, name, scaling_plan.rented[name], step)
+            await self._execute_machine_step(provider, name, scaling_plan.rented[name], step)
         for name, reason in scaling_plan.decision.end.items():
             machine = scaling_plan.rented[name]
-            if await self._put(name, replace(machine, rented=replace(_rented(machine), ending=reason)), machine):
+            if await self._put(name, replace(machine, rented=replace(_rental_record(machine), ending=reason)), machine):
                 self._ended_at_ms = self._replica.status().clock_ms
                 log.info("event=machine_ending machine=%s reason=%s", name, reason)
         # Launch last, so that a leader crash cannot leave both a machine and its replacement running.
         for offer in scaling_plan.decision.rent if may_rent else ():
-            await self._rent(provider, policy, offer)
+            await self._rent_machine(provider, policy, offer)
 
     # --- Operations on one machine ------------------------------------------------------------------
 
-    async def _rent(self, provider: Provider, policy: Autoscaling, offer: Offer) -> None:
+    async def _rent_machine(self, provider: Provider, policy: Autoscaling, offer: MachineOffer) -> None:
         """Add a new machine to the inventory, then ask the provider to create it."""
         status = self._replica.status()
         name = f"{machine_name_prefix(status.cluster_id)}{self._fresh_name()}"
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms))
         if await self._put(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)
-            self._call(name, "create", lambda: self._create(provider, policy, name, machine))
+            self._start_provider_call(name, "create", lambda: self._create_machine(provider, policy, name, machine))
 
-    async def _take(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
+    async def _execute_machine_step(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
         """Execute the next step for a machine."""
         match step:
             case UpdateMachine(changed):
@@ -282,12 +287,12 @@ class Autoscaler:
                 log.info("event=machine_waits machine=%s reason=%s", name, reason)
                 drain_reason = "its machine is being terminated"
                 await self._propose(DrainPeer(peer=name, drain=True, reason=drain_reason, deadline_ms=deadline_ms))
-            case Destroy(machines):
-                self._call(name, "destroy", lambda: self._destroy(provider, machines))
+            case TerminateMachine(machines):
+                self._start_provider_call(name, "destroy", lambda: self._terminate_machines(provider, machines))
             case RemoveMachine():
                 await self._remove_machine(name, machine)
 
-    def _call(self, name: str, verb: str, call: Callable[[], Awaitable[None]]) -> None:
+    def _start_provider_call(self, name: str, verb: str, call: Callable[[], Awaitable[None]]) -> None:
         """Run a provider call in the background, because it may take minutes."""
 
         async def run() -> None:
@@ -295,7 +300,7 @@ class Autoscaler:
             try:
                 await call()
             except (ReplicaError, ProviderFailed) as error:
-                failure, none_made = str(error), isinstance(error, SoldOut)
+                failure, none_made = str(error), isinstance(error, MachineTypeUnavailable)
                 log.warning("event=machine_failed machine=%s call=%s error=%s", name, verb, error)
             finally:
                 self._calls[name] = ProviderCall(verb, self._replica.status().clock_ms, failure, none_made)
@@ -305,9 +310,9 @@ class Autoscaler:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _create(self, provider: Provider, policy: Autoscaling, name: str, machine: Machine) -> None:
-        access, machine_type = self._place, _rented(machine).type
-        token = await self._join_token(name, join_timeout_ms(policy)) if access.guarded else ""
+    async def _create_machine(self, provider: Provider, policy: Autoscaling, name: str, machine: Machine) -> None:
+        access, machine_type = self._place, _rental_record(machine).type
+        token = await self._create_join_token(name, join_timeout_ms(policy)) if access.guarded else ""
         try:
             instance = await provider.create(LaunchRequest(name, machine_type, access.cluster(), token, access.tls_ca))
         except ProviderFailed as error:
@@ -316,13 +321,13 @@ class Autoscaler:
         log.info("event=machine_rented machine=%s type=%s id=%s", name, machine_type, instance.id)
         await self._put(name, replace(machine, provider_id=instance.id or name, address=instance.address), machine)
 
-    async def _destroy(self, provider: Provider, machines: tuple[ProviderInstance, ...]) -> None:
+    async def _terminate_machines(self, provider: Provider, machines: tuple[ProviderInstance, ...]) -> None:
         for machine in machines:
             await provider.destroy(machine)
 
     async def _remove_machine(self, name: str, machine: Machine) -> None:
         """Remove a machine from the inventory because it was terminated, reclaimed or never created."""
-        ending = _rented(machine).ending
+        ending = _rental_record(machine).ending
         has_node = (await self._replica.read(lambda state: name in state.peers)).value
         if ending and has_node and not await self._propose(RemovePeer(peer=name, reason="its machine was terminated")):
             return
@@ -330,7 +335,7 @@ class Autoscaler:
         log.info("event=%s machine=%s id=%s", event, name, machine.provider_id)
         await self._put(name, None, machine)
 
-    async def _join_token(self, name: str, expires_in_ms: int) -> str:
+    async def _create_join_token(self, name: str, expires_in_ms: int) -> str:
         secret = generate_secret()
         token = CreateToken(
             name=f"{name}-{self._fresh_name()}",
@@ -344,12 +349,12 @@ class Autoscaler:
 
     # --- Changes to the cluster state ---------------------------------------------------------------
 
-    async def _keep(self, rentals: Rentals) -> None:
+    async def _save_rentals_setting(self, rentals: Rentals) -> None:
         """Store the `rentals` setting if the plan changed it.
 
         Raises ReplicaError if the update is rejected, for example because of a concurrent change.
         """
-        if self._rentals_version is not None and not await self._set(
+        if self._rentals_version is not None and not await self._change_setting(
             "rentals", settings_codec.encode(rentals), self._rentals_version
         ):
             raise ReplicaError(
@@ -368,9 +373,11 @@ class Autoscaler:
         current_version = (await self._replica.read(version)).value
         if before is not None and not current_version:
             return False
-        return await self._set(key, settings_codec.encode(machine) if machine is not None else "", current_version)
+        return await self._change_setting(
+            key, settings_codec.encode(machine) if machine is not None else "", current_version
+        )
 
-    async def _set(self, name: str, value: str, version: int) -> bool:
+    async def _change_setting(self, name: str, value: str, version: int) -> bool:
         return await self._propose(ChangeSetting(name=name, value=value, expected_version=version, by="autoscaling"))
 
     async def _propose(self, command: Command) -> bool:
@@ -382,7 +389,7 @@ class Autoscaler:
         return not isinstance(result, Rejected)
 
 
-def _rented(machine: Machine) -> Rented:
+def _rental_record(machine: Machine) -> Rented:
     assert machine.rented is not None
     return machine.rented
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import AliasedOption, Command, Group
 from ringrift_cluster.compat import cli_names
@@ -98,13 +98,13 @@ EXIT_BROKEN_PIPE = 141
 VERBS = ("get", "describe", "list", "show")
 
 
-def _hidden(command: click.Command) -> click.Command:
+def _hidden_alias(command: click.Command) -> click.Command:
     alias = copy(command)
     alias.hidden = True
     return alias
 
 
-def _load(name: str, module: str, attribute: str) -> click.Command:
+def _load_command(name: str, module: str, attribute: str) -> click.Command:
     """Import a top-level command and add its aliases. A group without a subcommand runs its `list` command."""
     target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
     command = target if isinstance(target, click.Command) else Command(name, target)
@@ -118,7 +118,7 @@ def _load(name: str, module: str, attribute: str) -> click.Command:
                         param.add_alias(alias)
     for alias, path in cli_names.COMMANDS.items():
         if alias.startswith(f"{name} "):
-            subcommands[alias.split()[1]] = _hidden(subcommands[path.split()[1]])
+            subcommands[alias.split()[1]] = _hidden_alias(subcommands[path.split()[1]])
     listing = subcommands.get("list")
     if isinstance(command, Group) and listing and not any(param.required for param in listing.params):
         command.alone("list")
@@ -135,18 +135,21 @@ class Application(Group):
         if cmd_name not in self.commands:
             name = cli_names.COMMANDS.get(cmd_name, cmd_name)
             for _, module, attribute in (section[name] for section in COMMANDS.values() if name in section):
-                command = _load(name, module, attribute)
-                self.add_command(command if name == cmd_name else _hidden(command), cmd_name)
+                command = _load_command(name, module, attribute)
+                self.add_command(command if name == cmd_name else _hidden_alias(command), cmd_name)
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args[0] in VERBS and not ctx.resilient_parsing:
-            ctx.fail(f"No such command {args[0]!r}. Name the resource first: `{self._resource_first(ctx, *args)}`.")
+            ctx.fail(
+                f"No such command {args[0]!r}. Name the resource first: "
+                f"`{self._translate_kubectl_style_command(ctx, *args)}`."
+            )
         return super().resolve_command(ctx, args)
 
-    def _resource_first(self, ctx: click.Context, verb: str, resource: str = "", *rest: str) -> str:
+    def _translate_kubectl_style_command(self, ctx: click.Context, verb: str, resource: str = "", *rest: str) -> str:
         """Translate a kubectl-style command such as `get nodes`, or return an example."""
         resource = cli_names.COMMANDS.get(resource, resource)
         if resource not in self.list_commands(ctx):
@@ -172,7 +175,7 @@ class Application(Group):
             for name, summary in summaries.items()
             if re.search(rf"\b{re.escape(word.lower().rstrip('s'))}s?\b", summary)
         ]
-        return similar(word, summaries, 1, least=0.8) or related[:2] or similar(word, summaries)
+        return find_similar_names(word, summaries, 1, least=0.8) or related[:2] or find_similar_names(word, summaries)
 
     def forms(self, ctx: click.Context) -> list[str]:
         return self.list_commands(ctx)
@@ -185,33 +188,37 @@ class Application(Group):
         click.Command.format_options(self, ctx, formatter)
 
 
-def _version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
+def _print_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
     if wanted:
         click.echo(f"ringrift-cluster {__version__}")
         ctx.exit()
 
 
-def _completion(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
+def _handle_completion_option(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
     if wanted:
         from ringrift_cluster.cli.core import completion
 
-        (completion.install if param.name == "install_completion" else completion.show)()
+        (completion.install if param.name == "install_completion" else completion.print_completion_script)()
         ctx.exit()
 
 
 def _complete_names(kinds: str, params: dict[str, Any], prefix: str) -> list[Any]:
     from ringrift_cluster.cli.core import completion
 
-    return completion.names(kinds, params, prefix)
+    return completion.matching_resource_names(kinds, params, prefix)
 
 
 def application() -> Application:
     """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
-        flag(["--version"], callback=_version, help="Show the version and exit."),
-        flag(["--install-completion"], callback=_completion, help="Install tab completion for the current shell."),
-        flag(["--show-completion"], callback=_completion, help="Print the tab completion script."),
+        flag(["--version"], callback=_print_version, help="Show the version and exit."),
+        flag(
+            ["--install-completion"],
+            callback=_handle_completion_option,
+            help="Install tab completion for the current shell.",
+        ),
+        flag(["--show-completion"], callback=_handle_completion_option, help="Print the tab completion script."),
     ]
     return Application(
         "ringrift-node", params=options, help=HELP, epilog=EXIT_CODES, context_settings={"obj": _complete_names}

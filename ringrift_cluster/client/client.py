@@ -36,9 +36,9 @@ def _tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLCont
     Returns None if there is no `ca` and no address uses HTTPS. Raises TlsError.
     """
     if ca is not None:
-        from ringrift_cluster.security.trust import simple_context
+        from ringrift_cluster.security.trust import ca_only_client_context
 
-        if (context := simple_context(ca)) is not None:
+        if (context := ca_only_client_context(ca)) is not None:
             return context
         from ringrift_cluster.security.tls import client_context
 
@@ -59,14 +59,14 @@ def _start_flow(flow: Callable[..., T], client: Client | AsyncClient, *args: Any
         unknown_name = next((name for name in kwargs if name not in parameters), None)
         if unknown_name is None:
             raise
-        from executors.text.suggestions import known_names
+        from executors.text.suggestions import known_names_hint
         from ringrift_cluster.compat.names import FIELDS
 
-        suggestion = known_names(unknown_name, parameters, FIELDS.get(unknown_name, ()))
+        suggestion = known_names_hint(unknown_name, parameters, FIELDS.get(unknown_name, ()))
         raise TypeError(f"{flow.__name__}() has no parameter {unknown_name!r}{suggestion}") from error
 
 
-def _stream_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
+def _wrap_streaming_flow(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
     def call(self: Client | AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
         return self.stream(_start_flow(flow, self, *args, **kwargs))
 
@@ -123,18 +123,18 @@ class Client(Operations, Blocking):
 
         return update_wrapper(call, flow)
 
-    stream_method = staticmethod(_stream_method)
+    stream_method = staticmethod(_wrap_streaming_flow)
 
     def run(self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
             while True:
-                step = flow.send(self._perform(step))
+                step = flow.send(self._perform_io_step(step))
         except StopIteration as done:
             return done.value  # type: ignore[no-any-return]  # a Flow[T] returns T
 
-    def _perform(self, step: Step) -> object:
+    def _perform_io_step(self, step: Step) -> object:
         match step:
             case Send():
                 try:
@@ -179,7 +179,7 @@ class Client(Operations, Blocking):
                         except BrokenSocket as error:
                             reply = error.failed
                     case _:
-                        reply = self._perform(step)
+                        reply = self._perform_io_step(step)
         finally:
             if response is not None:
                 response.close()
@@ -222,18 +222,18 @@ class AsyncClient(Operations, Asynchronous):
 
         return update_wrapper(call, flow)
 
-    stream_method = staticmethod(_stream_method)
+    stream_method = staticmethod(_wrap_streaming_flow)
 
     async def run(self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
             while True:
-                step = flow.send(await self._perform(step))
+                step = flow.send(await self._perform_io_step(step))
         except StopIteration as done:
             return done.value  # type: ignore[no-any-return]  # a Flow[T] returns T
 
-    async def _perform(self, step: Step) -> object:
+    async def _perform_io_step(self, step: Step) -> object:
         match step:
             case Send():
                 try:
@@ -282,7 +282,7 @@ class AsyncClient(Operations, Asynchronous):
                         except BrokenSocket as error:
                             reply = error.failed
                     case _:
-                        reply = await self._perform(step)
+                        reply = await self._perform_io_step(step)
         finally:
             if response is not None:
                 await response.close()

@@ -162,12 +162,12 @@ class Session:
             wait_s = max(wait_s, _CATCH_UP_S)
             query_params |= {"index": str(self.written), "wait": str(wait_s)}
         response = yield from self.ask("GET", path, params=query_params, timeout_s=wait_s)
-        return _decode(response, kind)
+        return _decode_response(response, kind)
 
     def get_of_leader(self, path: str, kind: type[T]) -> Flow[T]:
         """Send a read request that only the leader can serve."""
         yield from self._find_leader()
-        return _decode((yield from self.ask("GET", path, at_leader=True)), kind)
+        return _decode_response((yield from self.ask("GET", path, at_leader=True)), kind)
 
     def command(self, path: str, body: object) -> Flow[Outcome]:
         """Send a write whose response contains only an Outcome."""
@@ -183,7 +183,7 @@ class Session:
         response = yield from self.ask(method, path, body=encoded, headers=headers, write=True, retry=retry)
         index = response.headers.get("ringrift-index", "")
         self.written = max(self.written, int(index) if index.isdecimal() else 0)
-        return _decode(response, kind)
+        return _decode_response(response, kind)
 
     def ask(
         self,
@@ -202,12 +202,12 @@ class Session:
         """Send a request and retry on transient errors. Set `opens` for a streaming response. Raises ClientError."""
         start_time = self._clock()
         self.waits_since = self.waits_since or start_time
-        pauses = _BACKOFF.pauses()
+        pauses = _BACKOFF.retry_delays()
         ambiguous_problem: ProblemDocument | None = None
         while True:
-            node_url = self._target(at_leader or (write and self._is_direct))
+            node_url = self._target_node_url(at_leader or (write and self._is_direct))
             send = Send(
-                method, node_url + path, params or {}, body, self._headers(headers), self._timeout_s + timeout_s
+                method, node_url + path, params or {}, body, self._request_headers(headers), self._timeout_s + timeout_s
             )
             response = yield Open(send) if opens else send
             problem = self._record_response(node_url, response)
@@ -217,7 +217,7 @@ class Session:
             if (isinstance(response, Failed) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
             should_retry = is_transient and (retry or (opens and isinstance(response, Failed) and not response.sent))
-            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after(response))
+            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after_seconds(response))
             if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
@@ -237,7 +237,7 @@ class Session:
 
     # Node selection
 
-    def _target(self, at_leader: bool) -> str:
+    def _target_node_url(self, at_leader: bool) -> str:
         return self.leader_url if at_leader and self.leader_url else self._addresses[0]
 
     def _leader_url_for(self, address: str | None) -> str | None:
@@ -259,16 +259,16 @@ class Session:
             return
         for _ in range(len(self._addresses)):
             response = yield Send(
-                "GET", f"{self._addresses[0]}/election/leader", headers=self._headers(None), timeout_s=3.0
+                "GET", f"{self._addresses[0]}/election/leader", headers=self._request_headers(None), timeout_s=3.0
             )
             self._has_contact |= isinstance(response, Answer)
             if isinstance(response, Answer) and response.status == 200:
-                leader = _decode(response, Leader)
+                leader = _decode_response(response, Leader)
                 self.leader_url = self._addresses[0] if leader.is_leader else self._leader_url_for(leader.address)
                 self._is_direct = self.leader_url in self._addresses
                 self.trouble = "" if leader.address else f"{self._addresses[0]} reports that there is no leader"
                 return
-            self._rotate()
+            self._rotate_addresses()
 
     def _record_response(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
         """Update the session's status from a response and return its problem document, or None on success."""
@@ -283,31 +283,31 @@ class Session:
         if isinstance(response, Answer) and response.status < 300:
             return None
         if isinstance(response, Failed):
-            self._avoid(node_url)
+            self._avoid_node(node_url)
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
         problem = problem_of(response.status, response.body)
         if response.status in _RETRYABLE_STATUSES:
-            leader_address = _leader_hint(response.body)
+            leader_address = _leader_address_from_body(response.body)
             if leader_address and self._clock() >= self._avoid_leader_until:
                 self.leader_url, self._is_direct = self._leader_url_for(leader_address), True
             else:
                 # This node reported no leader, or an unreachable one. Another node may have newer information.
-                self._avoid(node_url)
+                self._avoid_node(node_url)
         return problem
 
-    def _avoid(self, base: str) -> None:
+    def _avoid_node(self, base: str) -> None:
         """Use another node for the next request."""
         if base == self.leader_url:
             self.leader_url = None
             self._avoid_leader_until = self._clock() + _AVOID_LEADER_S
         if base == self._addresses[0]:
-            self._rotate()
+            self._rotate_addresses()
 
-    def _rotate(self) -> None:
+    def _rotate_addresses(self) -> None:
         self._addresses.append(self._addresses.pop(0))
 
-    def _headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
+    def _request_headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
         token = {"authorization": f"Bearer {self._token}"} if self._token else {}
         return {**token, **(extra_headers or {})}
 
@@ -354,19 +354,19 @@ def _format_param(value: object) -> str:
     return "true" if value is True else str(value)
 
 
-def _retry_after(response: Answer | Failed) -> float:
+def _retry_after_seconds(response: Answer | Failed) -> float:
     if isinstance(response, Failed):
         return 0.0
     text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
 
 
-def _leader_hint(body: bytes) -> str | None:
+def _leader_address_from_body(body: bytes) -> str | None:
     leader = read_problem(body).leader
     return leader.address if leader else None
 
 
-def _decode(response: Answer, kind: type[T]) -> T:
+def _decode_response(response: Answer, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(response.body, type=kind)
     except UNDECODABLE as error:

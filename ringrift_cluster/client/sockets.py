@@ -51,7 +51,7 @@ class SocketResponse:
                 raise IncompleteRead(b"", self._response.length)
         except (OSError, HTTPException, ValueError) as error:
             self.close()
-            raise BrokenSocket(_describe(error), sent=True) from error
+            raise BrokenSocket(_describe_error(error), sent=True) from error
         self._response.close()
         if not self._response.will_close and not self._released:
             self._released = True
@@ -74,26 +74,28 @@ class Sockets:
     def open(self, send: Send, read_s: float) -> SocketResponse:
         """Send a request; `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         url = urlsplit(send.url)
-        headers = _headers(url, send)
+        headers = _encode_headers(url, send)
         target = quote(url.path, safe="/%:@+!$&'()*,;=~") + (f"?{urlencode(send.params)}" if send.params else "")
         node = (url.scheme, url.netloc)
-        connection = self._take_idle(node) or self._connect(url, min(CONNECT_S, send.timeout_s))
+        connection = self._take_idle_connection(node) or self._connect(url, min(CONNECT_S, send.timeout_s))
         try:
             connection.sock.settimeout(read_s)
             connection.request(send.method, target, send.body or b"", headers)
-            return SocketResponse(connection, connection.getresponse(), partial(self._keep_idle, node, connection))
+            return SocketResponse(
+                connection, connection.getresponse(), partial(self._keep_idle_connection, node, connection)
+            )
         except (OSError, HTTPException) as error:
             connection.close()
-            raise BrokenSocket(_describe(error), sent=True) from error
+            raise BrokenSocket(_describe_error(error), sent=True) from error
 
-    def _take_idle(self, node: tuple[str, str]) -> HTTPConnection | None:
+    def _take_idle_connection(self, node: tuple[str, str]) -> HTTPConnection | None:
         connection = self._idle.pop(node, None)
         if connection is not None and _closed_by_node(connection):
             connection.close()
             return None
         return connection
 
-    def _keep_idle(self, node: tuple[str, str], connection: HTTPConnection) -> None:
+    def _keep_idle_connection(self, node: tuple[str, str], connection: HTTPConnection) -> None:
         if (previous := self._idle.pop(node, None)) is not None:
             previous.close()
         self._idle[node] = connection
@@ -112,7 +114,7 @@ class Sockets:
         except (OSError, HTTPException, UnicodeError) as error:
             if connection is not None:
                 connection.close()
-            raise BrokenSocket(_describe(error), sent=False) from error
+            raise BrokenSocket(_describe_error(error), sent=False) from error
         return connection
 
     def close(self) -> None:
@@ -120,7 +122,7 @@ class Sockets:
             self._idle.popitem()[1].close()
 
 
-def _headers(url: SplitResult, send: Send) -> dict[str, bytes]:
+def _encode_headers(url: SplitResult, send: Send) -> dict[str, bytes]:
     """Encode the headers as UTF-8, because a token may contain non-ASCII letters. Raises BrokenSocket."""
     headers = dict(send.headers)
     if url.username:
@@ -132,7 +134,7 @@ def _headers(url: SplitResult, send: Send) -> dict[str, bytes]:
     return {name: value.encode() for name, value in headers.items()}
 
 
-def _describe(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, IncompleteRead):
         return "the connection closed before the response was complete"
     return str(error) or type(error).__name__

@@ -48,11 +48,11 @@ STORED_SETTINGS = {"controller/selfplay": "controller/population"}
 STORED_NEEDS = {"nodes": "peers"}
 
 
-def stored_setting(name: str) -> str:
+def setting_storage_key(name: str) -> str:
     """Return the key under which a setting is stored."""
     return STORED_SETTINGS.get(name, name)
 
 
-def standard_setting(key: str) -> str:
+def setting_display_name(key: str) -> str:
     """Return the name under which a stored setting is displayed."""
     return next((name for name, stored in STORED_SETTINGS.items() if stored == key), key)

@@ -22,27 +22,27 @@ from typing import Any
 import psutil
 from pydantic_settings import SettingsConfigDict
 
-from executors.agent.artifacts.object_store import Bucket, parse
-from ringrift_cluster.compat.variables import ignored_variables
+from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
+from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
     JOIN_TOKEN_SETTING,
     LOOPBACK,
     Member,
     SettingsError,
+    format_host_port,
     has_own_token,
     is_loopback,
-    is_wildcard,
-    join_address,
+    is_wildcard_address,
     normalized_host,
-    parse_cluster,
     parse_member,
+    parse_voter_list,
     read_secret,
+    read_stored_node_id,
     readable_by_others,
-    stored_id,
     voter_count_warning,
 )
-from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings, load
+from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings, load_node_settings
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 
@@ -50,7 +50,9 @@ from ringrift_cluster.security.tls import TlsFiles
 class NodeConfig(Settings):
     """The effective configuration of a node, with defaults resolved and all settings checked for consistency."""
 
-    model_config = SettingsConfigDict(defer_build=True)  # Only `resolve` builds this, from validated values.
+    model_config = SettingsConfigDict(
+        defer_build=True
+    )  # Only `resolve_node_config` builds this, from validated values.
 
     node_id: str
     port: int
@@ -75,7 +77,7 @@ class NodeConfig(Settings):
     def url(self) -> str:
         """The base URL at which other nodes reach this node's HTTP API."""
         scheme = "https" if self.requires_tls and self.tls is not None and self.tls.cert is not None else "http"
-        return f"{scheme}://{join_address(self.advertise_host, self.advertise_port)}"
+        return f"{scheme}://{format_host_port(self.advertise_host, self.advertise_port)}"
 
     @property
     def requires_tls(self) -> bool:
@@ -87,15 +89,15 @@ class NodeConfig(Settings):
         return self.role is Role.VOTER
 
 
-def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
+def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
     """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
-    settings = load(flags, config)
+    settings = load_node_settings(flags, config)
     data_dir = settings.data_dir
     joined = has_own_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = resolve_shell_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
     if shell.taken:
-        settings = load({**flags, **shell.taken}, config)
+        settings = load_node_settings({**flags, **shell.taken}, config)
     auth_token = read_secret(settings.auth_token_file, "auth_token_file")
     cluster_secret = read_secret(settings.cluster_secret_file, "cluster_secret_file", clean_secret)
     join_token = read_secret(settings.join_token_file, JOIN_TOKEN_SETTING)
@@ -108,9 +110,9 @@ def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeCon
     )
     hostname = socket.gethostname()
     id_prefix = re.sub(r"[^A-Za-z0-9.-]+", "-", hostname.partition(".")[0]).strip("-.") or "node"
-    return resolve(
+    return resolve_node_config(
         with_secrets,
-        stored_id=stored_id(data_dir),
+        stored_id=read_stored_node_id(data_dir),
         hostname=hostname,
         interfaces=[interface.address for addresses in psutil.net_if_addrs().values() for interface in addresses],
         fresh_id=f"{id_prefix}-{secrets.token_hex(3)}",
@@ -173,7 +175,7 @@ def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, j
     return FromShell(fallbacks, root_variable, tuple(warnings))
 
 
-def resolve(
+def resolve_node_config(
     settings: Settings,
     *,
     stored_id: str | None,
@@ -187,9 +189,9 @@ def resolve(
 ) -> NodeConfig:
     """Determine the node's ID, role, addresses and TLS configuration. This is a pure function. Raises SettingsError.
 
-    `stored_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source provides an ID.
-    `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token. `shell` is the
-    result of `resolve_shell_fallbacks`. `loose` lists secret files that other users can read.
+    `read_stored_node_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source
+    provides an ID. `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token.
+    `shell` is the result of `resolve_shell_fallbacks`. `loose` lists secret files that other users can read.
     """
     if not settings.cluster:
         raise SettingsError(
@@ -198,10 +200,10 @@ def resolve(
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
         raise _data_dir_conflict(settings, stored_id, settings.node_id)
-    members = parse_cluster(settings.cluster)
+    members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
     configured_host, configured_port = _advertised_address(settings)
-    own_entry = _find_self(settings, members, requested_id, configured_host, configured_port, hostname)
+    own_entry = _find_own_voter_entry(settings, members, requested_id, configured_host, configured_port, hostname)
     if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER:
         own_entry = _find_self_by_interface(settings, members, interfaces)
     role = _decide_role(settings, own_entry, requested_id, members)
@@ -210,7 +212,7 @@ def resolve(
         _check_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
     else:
-        if configured_host is None and is_wildcard(settings.bind):
+        if configured_host is None and is_wildcard_address(settings.bind):
             raise SettingsError(
                 f"Cannot derive an address for other nodes to connect to from --bind {settings.bind};"
                 " set --advertise HOST[:PORT]."
@@ -228,8 +230,8 @@ def resolve(
         role is Role.FOLLOWER and (joined or settings.join_token is not None)
     )
     encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
-    _refuse_exposed(settings, role, encrypted, requires_token)
-    exposure = _exposure(settings, encrypted, requires_token)
+    _reject_insecure_bind(settings, role, encrypted, requires_token)
+    exposure = _insecure_exposure_warning(settings, encrypted, requires_token)
     complaints = [f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in loose]
     if settings.tls_transition:
         complaints.append(
@@ -246,7 +248,7 @@ def resolve(
         "advertise_host": host,
         "advertise_port": advertise_port,
         "voters": members,
-        "bucket": _bucket(settings),
+        "bucket": _configured_bucket(settings),
         "tls": tls,
         "exposure": exposure,
         "shell_variable": shell.token,
@@ -254,7 +256,7 @@ def resolve(
             *filter(None, (count_warning, exposure)),
             *complaints,
             *shell.said,
-            *ignored_variables(environ or {}),
+            *ignored_variable_warnings(environ or {}),
         ),
         "complaints": tuple(complaints),
     }
@@ -275,14 +277,14 @@ def _advertised_address(settings: Settings) -> tuple[str | None, int | None]:
             f"--advertise specifies port {explicit_port}, but advertise_port is {settings.advertise_port}; set the"
             " port in only one of them."
         )
-    if is_wildcard(advertised.host):
+    if is_wildcard_address(advertised.host):
         raise SettingsError(
             f"{advertised.host} is not reachable from other nodes; set --advertise to a host name or IP address."
         )
     return advertised.host, explicit_port or settings.advertise_port
 
 
-def _find_self(
+def _find_own_voter_entry(
     settings: Settings,
     members: tuple[Member, ...],
     requested_id: str | None,
@@ -302,7 +304,7 @@ def _find_self(
         )
     if configured_host is not None:
         hosts: tuple[str, ...] = (configured_host,)
-    elif is_wildcard(settings.bind):
+    elif is_wildcard_address(settings.bind):
         hosts = (hostname, hostname.partition(".")[0])
     else:
         hosts = (settings.bind, hostname, hostname.partition(".")[0])
@@ -333,7 +335,7 @@ def _find_self_by_interface(
 
     A node that binds to a specific non-loopback address is not matched against the machine's other addresses.
     """
-    if not (is_wildcard(settings.bind) or normalized_host(settings.bind) == LOOPBACK):
+    if not (is_wildcard_address(settings.bind) or normalized_host(settings.bind) == LOOPBACK):
         return None
     local_addresses = {normalized_host(address) for address in interfaces if not is_loopback(address)}
     port = settings.port or DEFAULT_PORT
@@ -387,7 +389,7 @@ def _check_voter_entry(
     ):
         raise SettingsError(
             f"Voter {own_entry.id} is listed at {own_entry.address}, but --advertise is"
-            f" {join_address(configured_host, configured_port or port)}; the two addresses must match."
+            f" {format_host_port(configured_host, configured_port or port)}; the two addresses must match."
         )
     if configured_host is None and port != own_entry.port:
         raise SettingsError(
@@ -400,7 +402,9 @@ def _check_voter_entry(
             f" {settings.raft_port}; use {own_entry.id}={own_entry.address}/{settings.raft_port} in the list on"
             " every node."
         )
-    if configured_host is None and not (is_wildcard(settings.bind) or _bind_accepts(settings.bind, own_entry.host)):
+    if configured_host is None and not (
+        is_wildcard_address(settings.bind) or _bind_address_covers_host(settings.bind, own_entry.host)
+    ):
         raise SettingsError(
             f"Voter {own_entry.id} is listed at {own_entry.address}, but --bind {settings.bind} accepts only local"
             " connections; use --bind 0.0.0.0 or the address of the network interface, or use --role follower to run a"
@@ -408,7 +412,7 @@ def _check_voter_entry(
         )
 
 
-def _bind_accepts(bind: str, host: str) -> bool:
+def _bind_address_covers_host(bind: str, host: str) -> bool:
     """Return whether a listener bound to `bind` can accept connections addressed to `host`."""
     return not is_loopback(bind) or is_loopback(host) or normalized_host(bind) == normalized_host(host)
 
@@ -445,7 +449,7 @@ def _tls_files(settings: Settings, role: Role) -> TlsFiles | None:
     return TlsFiles(ca, cert, key)
 
 
-def _refuse_exposed(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> None:
+def _reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> None:
     """Raise SettingsError for a non-loopback bind address without TLS or tokens, unless --insecure is set."""
     if is_loopback(settings.bind):
         return
@@ -464,7 +468,7 @@ def _refuse_exposed(settings: Settings, role: Role, encrypted: bool, requires_to
         )
 
 
-def _exposure(settings: Settings, encrypted: bool, requires_token: bool) -> str:
+def _insecure_exposure_warning(settings: Settings, encrypted: bool, requires_token: bool) -> str:
     """Return a warning that describes what --insecure exposes to the network, or an empty string."""
     if is_loopback(settings.bind) or (encrypted and requires_token):
         return ""
@@ -478,7 +482,7 @@ def _exposure(settings: Settings, encrypted: bool, requires_token: bool) -> str:
     return f"insecure: no token is required, so anyone who can reach {settings.bind} has full read and write access"
 
 
-def _bucket(settings: Settings) -> Bucket | None:
+def _configured_bucket(settings: Settings) -> Bucket | None:
     """Return the configured object store bucket, or None. Raises SettingsError."""
     if settings.object_store is None:
         for name in ("endpoint", "region", "credentials_file"):
@@ -487,6 +491,6 @@ def _bucket(settings: Settings) -> Bucket | None:
                     f"object_store_{name} requires an object store; also set --object-store s3://BUCKET."
                 )
         return None
-    bucket, prefix = parse(settings.object_store)
+    bucket, prefix = parse_bucket_url(settings.object_store)
     endpoint, region = settings.object_store_endpoint or "", settings.object_store_region or ""
     return Bucket(bucket, prefix, endpoint, region, settings.object_store_credentials_file)

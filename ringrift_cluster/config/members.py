@@ -37,7 +37,7 @@ class Member:
 
     @property
     def address(self) -> str:
-        return join_address(self.host, self.port)
+        return format_host_port(self.host, self.port)
 
     @property
     def url(self) -> str:
@@ -45,10 +45,10 @@ class Member:
 
     @property
     def raft_address(self) -> str:
-        return join_address(self.host, self.raft_port)
+        return format_host_port(self.host, self.raft_port)
 
 
-def join_address(host: str, port: int) -> str:
+def format_host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -72,7 +72,7 @@ def parse_member(text: str) -> Member:
         raise SettingsError(
             f"Invalid cluster entry {text!r}: the HTTP and Raft ports must differ and be between 1 and 65535."
         )
-    name = match["id"] if match["id"] is not None else (host if not match["port"] else join_address(host, port))
+    name = match["id"] if match["id"] is not None else (host if not match["port"] else format_host_port(host, port))
     if not NODE_ID.match(name):
         raise SettingsError(
             f"Invalid node ID {name!r} in cluster entry {text!r}; use id=host:port with an ID that starts with a"
@@ -81,13 +81,13 @@ def parse_member(text: str) -> Member:
     return Member(name, host, port, raft_port)
 
 
-def parse_cluster(entries: tuple[str, ...]) -> tuple[Member, ...]:
+def parse_voter_list(entries: tuple[str, ...]) -> tuple[Member, ...]:
     """Parse the voter list and sort it by ID. Raises SettingsError for an invalid or duplicate entry."""
     members = tuple(parse_member(entry) for entry in entries)
     for label, keys in (
         ("id", [m.id for m in members]),
-        ("address", [join_address(normalized_host(m.host), m.port) for m in members]),
-        ("Raft address", [join_address(normalized_host(m.host), m.raft_port) for m in members]),
+        ("address", [format_host_port(normalized_host(m.host), m.port) for m in members]),
+        ("Raft address", [format_host_port(normalized_host(m.host), m.raft_port) for m in members]),
     ):
         duplicate = next((k for i, k in enumerate(keys) if k in keys[:i]), None)
         if duplicate is not None:
@@ -122,7 +122,7 @@ def normalized_host(host: str) -> str:
         return name
 
 
-def is_wildcard(host: str) -> bool:
+def is_wildcard_address(host: str) -> bool:
     return host in ("0.0.0.0", "::", "*")  # noqa: S104 - compared, not bound
 
 
@@ -150,7 +150,7 @@ OWN_TOKEN_FILE = "node-token"  # noqa: S105 - a file name
 JOIN_TOKEN_SETTING = "join_token_file"  # noqa: S105 - a setting's name
 
 
-def stored_id(data_dir: Path) -> str | None:
+def read_stored_node_id(data_dir: Path) -> str | None:
     """Return the node ID that was stored in the data directory at the first start, or None. Raises SettingsError."""
     path = data_dir / NODE_ID_FILE
     try:
@@ -159,14 +159,14 @@ def stored_id(data_dir: Path) -> str | None:
         return None
     except OSError as error:
         raise SettingsError(f"Cannot read the node ID file {path}: {diagnose_error(path, error)}.") from error
-    except text_files.BadText as error:
+    except text_files.InvalidTextError as error:
         raise SettingsError(f"Cannot read the node ID file {path}: {error}.") from error
     if not NODE_ID.match(node_id):
         raise SettingsError(f"The file {path} does not contain a valid node ID; write this node's ID to it.")
     return node_id
 
 
-def store_id(data_dir: Path, node_id: str) -> None:
+def store_node_id(data_dir: Path, node_id: str) -> None:
     """Write the node ID to the data directory, unless an ID is already stored there. Raises OSError."""
     path = data_dir / NODE_ID_FILE
     if path.exists():

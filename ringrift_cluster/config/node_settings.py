@@ -94,7 +94,7 @@ def normalize_size(size: Any) -> Any:
     text = size.strip()
     number = text.removesuffix("/s").rstrip(string.ascii_letters)
     try:
-        return f"{numbers.value(number):f}{text[len(number) :]}"
+        return f"{numbers.parse_finite_number(number):f}{text[len(number) :]}"
     except ValueError as error:
         raise ValueError(f"{size!r} {error}") from error
 
@@ -310,7 +310,7 @@ class Settings(BaseSettings):
 
     @field_validator("cluster", mode="before")
     @classmethod
-    def _voters(cls, value: object) -> object:
+    def _split_voter_list(cls, value: object) -> object:
         """Split a string, or a list of strings, at whitespace, commas and semicolons."""
         texts = [value] if isinstance(value, str) else value
         if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
@@ -321,21 +321,21 @@ class Settings(BaseSettings):
 
     @field_validator("labels", "server_names", mode="before")
     @classmethod
-    def _split(cls, value: object) -> object:
+    def _split_list_value(cls, value: object) -> object:
         return tuple(p for p in re.split(r"[,\s]+", value) if p) if isinstance(value, str) else value
 
     @field_validator("gpus", mode="before")
     @classmethod
-    def _gpus(cls, value: object) -> str:
+    def _validate_gpus(cls, value: object) -> str:
         text = ",".join(map(str, value)) if isinstance(value, list) else value
         if not isinstance(text, str):  # A bare number is ambiguous: it could be a count or an index.
             raise ValueError('expected a list of indexes or UUIDs such as [0, 1], "all" or "none"')
-        gpu_grant.parse_setting(text)
+        gpu_grant.parse_gpus_setting(text)
         return text
 
     @field_validator("labels")
     @classmethod
-    def _labels(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+    def _validate_labels(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         for label in value:
             if label.startswith(STORE):
                 raise ValueError(f"the label {label!r} is reserved for nodes with an object store; use --object-store")
@@ -349,7 +349,7 @@ class Settings(BaseSettings):
 
     @field_validator("server_names")
     @classmethod
-    def _server_names(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+    def _validate_server_names(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         for name in value:
             if not _SERVER_NAME.fullmatch(name):
                 raise ValueError(f"{name!r} is not a host name; omit http:// and the path, as in ringrift.example")
@@ -357,31 +357,31 @@ class Settings(BaseSettings):
 
     @field_validator("auth_token", "join_token", mode="before")
     @classmethod
-    def _token(cls, value: object) -> object:
+    def _clean_token_value(cls, value: object) -> object:
         return clean_token(value) if isinstance(value, str) and value else value
 
     @field_validator("cluster_secret", mode="before")
     @classmethod
-    def _secret(cls, value: object) -> object:
+    def _clean_secret_value(cls, value: object) -> object:
         return clean_secret(value) if isinstance(value, str) and value else value
 
     @field_validator("alert_url", mode="after")
     @classmethod
-    def _alert_url(cls, value: SecretStr | None) -> SecretStr | None:
+    def _validate_alert_url(cls, value: SecretStr | None) -> SecretStr | None:
         if value is not None and not re.match(r"https?://[^/\s]", value.get_secret_value()):
             raise ValueError("expected a URL that starts with http:// or https://, followed by a host")
         return value
 
     @field_validator("object_store")
     @classmethod
-    def _object_store(cls, value: str | None) -> str | None:
+    def _validate_object_store(cls, value: str | None) -> str | None:
         if value is not None:
-            object_store.parse(value)
+            object_store.parse_bucket_url(value)
         return value
 
     @field_validator("log_level")
     @classmethod
-    def _level(cls, value: str) -> str:
+    def _validate_level(cls, value: str) -> str:
         level = value.upper()
         if level not in ("DEBUG", "INFO", "WARNING", "ERROR"):
             raise ValueError("must be DEBUG, INFO, WARNING or ERROR")
@@ -389,21 +389,21 @@ class Settings(BaseSettings):
 
     @field_validator("node_id")
     @classmethod
-    def _node_id(cls, value: str | None) -> str | None:
+    def _validate_node_id(cls, value: str | None) -> str | None:
         if value is not None and not NODE_ID.match(value):
             raise ValueError("must start with a letter or digit and contain only letters, digits and ._:@/+-")
         return value
 
     @field_validator("available")
     @classmethod
-    def _available(cls, value: str) -> str:
+    def _validate_availability(cls, value: str) -> str:
         if value.strip():
             OwnerHours(value)
         return value.strip()
 
     @field_validator("notice_command")
     @classmethod
-    def _notice_command(cls, value: str) -> str:
+    def _validate_notice_command(cls, value: str) -> str:
         try:
             shlex.split(value)
         except ValueError as error:
@@ -412,7 +412,7 @@ class Settings(BaseSettings):
 
     @field_validator("notice_url")
     @classmethod
-    def _notice_url(cls, value: str) -> str:
+    def _validate_notice_url(cls, value: str) -> str:
         if value and not re.match(r"https?://[^/\s]", value):
             raise ValueError("expected a URL that starts with http:// or https://, followed by a host")
         return value
@@ -430,7 +430,7 @@ class Settings(BaseSettings):
         flags = dict(init_settings())
         file = dict(flags.pop(_FILE, {}))
         if isinstance(env_settings, EnvSettingsSource):
-            variables = _node_variables(env_settings.env_vars)
+            variables = _node_environment_variables(env_settings.env_vars)
             for secret in SECRETS:
                 _drop_overridden_secret(secret, flags, variables, file)
             env_settings.env_vars = variables
@@ -441,7 +441,7 @@ class Settings(BaseSettings):
         )
 
 
-def _node_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
+def _node_environment_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
     """Return the environment variables that configure a node. Variable names are in lower case.
 
     Variables without the RINGRIFT_ prefix, such as PORT and ROLE, belong to other programs. Those in `SHELL_VARIABLES`
@@ -475,7 +475,7 @@ def setting_variable_names() -> frozenset[str]:
     )
 
 
-def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
+def load_node_settings(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
     """Load the settings from flags, the environment and the settings file. Flags that are None count as not set.
 
     Raises SettingsError with the source, the key and the problem.
@@ -490,7 +490,7 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
                 f"The settings file {path} cannot be read ({diagnose_error(path, error)});"
                 " check --config-file or RINGRIFT_CONFIG."
             ) from error
-        except text_files.BadText as error:
+        except text_files.InvalidTextError as error:
             raise SettingsError(f"The settings file {path} is not valid TOML: {error}.") from error
         except ValueError as error:
             raise SettingsError(f"The settings file {path} cannot be found: {error}.") from error

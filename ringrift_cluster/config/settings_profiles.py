@@ -37,7 +37,7 @@ def _workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
     return ("{python}", "-m", f"{WORKLOADS}.{module}", "--config", "{config}", "--seed", "{seed}", *arguments)
 
 
-def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
+def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
     """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
     by_name = {
         "initial": Template(
@@ -93,12 +93,12 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
         ),
     }
     if level >= LINES_LEVEL:
-        by_name["initial"] = _with_parameters(by_name["initial"], lines="off")
-        by_name["training"] = _with_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
+        by_name["initial"] = _template_with_parameters(by_name["initial"], lines="off")
+        by_name["training"] = _template_with_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
     return by_name
 
 
-def _with_parameters(template: Template, **defaults: str) -> Template:
+def _template_with_parameters(template: Template, **defaults: str) -> Template:
     """Return a copy of the template with additional parameters, each passed as a command-line option."""
     options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
     return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})
@@ -215,7 +215,7 @@ def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig
     )
 
 
-def _demo_sizes(
+def _demo_hyperparameters(
     players: int,
     *,
     weight: int,
@@ -264,7 +264,7 @@ def _demo_sizes(
 
 
 DEMO_SIZES: Mapping[str, Sizes] = {
-    "connect4_2p": _demo_sizes(
+    "connect4_2p": _demo_hyperparameters(
         players=2,
         weight=10,
         games_per_job=384,
@@ -272,7 +272,7 @@ DEMO_SIZES: Mapping[str, Sizes] = {
         groups_per_job=100,
         temperature="0.1",
     ),
-    "square8_2p": _demo_sizes(
+    "square8_2p": _demo_hyperparameters(
         players=2,
         weight=6,
         games_per_job=256,
@@ -282,7 +282,7 @@ DEMO_SIZES: Mapping[str, Sizes] = {
     ),
     # With `foresight` on, three untrained players block every threat, so two thirds of the games are uninformative
     # draws. With it off, 3 % are draws.
-    "hex8_3p": _demo_sizes(
+    "hex8_3p": _demo_hyperparameters(
         players=3,
         weight=6,
         games_per_job=256,
@@ -294,7 +294,7 @@ DEMO_SIZES: Mapping[str, Sizes] = {
 }
 
 
-def fleet_sizes(board: str, players: int) -> Sizes:
+def fleet_hyperparameters(board: str, players: int) -> Sizes:
     """Return hyperparameters for a GPU fleet. Larger boards get larger networks, fewer games per job and longer
     windows.
 
@@ -328,7 +328,7 @@ def fleet_sizes(board: str, players: int) -> Sizes:
     )
 
 
-def demo(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+def demo_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return the demo profile. Its timeouts are short, so that a viewer can watch the cluster recover from a killed
     node.
     """
@@ -345,12 +345,12 @@ def demo(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
             backoff_jitter_percent=20,
             grace_ms=5_000,
         ),
-        **{f"template/{name}": template for name, template in templates(10, level).items()},
+        **{f"template/{name}": template for name, template in builtin_job_templates(10, level).items()},
         **{f"config/{key}": game_config(sizes, slot, slot) for key, sizes in DEMO_SIZES.items()},
     }
 
 
-def fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+def fleet_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return the profile for GPU machines. Self-play jobs share a GPU by reserved memory; training uses a whole GPU."""
     gib = 1 << 30
     selfplay = Needs(gpus=1, vram_bytes=4 * gib, ram_bytes=4 * gib)
@@ -359,9 +359,9 @@ def fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     }
     return {
         "timing": st.Timing(backoff_jitter_percent=20),
-        **{f"template/{name}": template for name, template in templates(5, level).items()},
+        **{f"template/{name}": template for name, template in builtin_job_templates(5, level).items()},
         **{
-            f"config/{board}_{n}p": game_config(fleet_sizes(board, n), selfplay, training[board])
+            f"config/{board}_{n}p": game_config(fleet_hyperparameters(board, n), selfplay, training[board])
             for board in BOARDS
             for n in PLAYERS
         },
@@ -375,7 +375,7 @@ class Profile(StrEnum):
 
 def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
-    profile_settings = demo(level) if profile is Profile.DEMO else fleet(level)
+    profile_settings = demo_profile(level) if profile is Profile.DEMO else fleet_profile(level)
     return {name: feature_levels.as_known_at(value, level) for name, value in profile_settings.items()}
 
 

@@ -22,7 +22,7 @@ _ALLOWED_FETCH_SITES = (b"same-origin", b"none")
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class NodeHostNames:
     """The host names of a node, in the form in which browsers send them."""
 
     #: Accepted host names, in addition to localhost and all IP addresses.
@@ -31,15 +31,15 @@ class Names:
     pages: frozenset[bytes] = frozenset()
 
 
-def accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> Names:
+def accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> NodeHostNames:
     """Return the accepted names of a node that is reached directly at `hosts` and through proxies at `pages`."""
     proxy_addresses = [_encode_host(page) for page in pages]
-    return Names(
+    return NodeHostNames(
         frozenset([*map(_encode_host, hosts), *map(_without_port, proxy_addresses)]), frozenset(proxy_addresses)
     )
 
 
-def why_refused(method: bytes, headers: Headers, names: Names) -> str:
+def request_rejection_reason(method: bytes, headers: Headers, names: NodeHostNames) -> str:
     """Return the reason to reject a request, or an empty string if it is allowed. Header names must be lower case."""
     checked_headers = [(name, value.lower()) for name, value in headers if name in _CHECKED_HEADERS]
     hosts = [value for name, value in checked_headers if name == b"host"]
@@ -51,7 +51,7 @@ def why_refused(method: bytes, headers: Headers, names: Names) -> str:
                 f" if the name is correct, add it to the node's server_names: serve --server-names {host_name}"
             )
     sites = [value for name, value in checked_headers if name == b"sec-fetch-site"]
-    if any(site not in _ALLOWED_FETCH_SITES for site in sites) and not _is_navigation(method, headers):
+    if any(site not in _ALLOWED_FETCH_SITES for site in sites) and not _is_top_level_navigation(method, headers):
         return "cross-site request rejected: a node without tokens accepts browser requests only from its own dashboard"
     if b"same-origin" in sites:
         # A proxy may have rewritten the Host header, so it cannot be compared with Origin.
@@ -65,7 +65,7 @@ def why_refused(method: bytes, headers: Headers, names: Names) -> str:
     return ""
 
 
-def _is_accepted_host(host: bytes, names: Names) -> bool:
+def _is_accepted_host(host: bytes, names: NodeHostNames) -> bool:
     name = _without_port(host)
     last_label = name.rpartition(b".")[2]
     # Browsers always treat a host that ends in a number, or is in brackets, as an IP address.
@@ -74,7 +74,7 @@ def _is_accepted_host(host: bytes, names: Names) -> bool:
     )
 
 
-def _is_navigation(method: bytes, headers: Headers) -> bool:
+def _is_top_level_navigation(method: bytes, headers: Headers) -> bool:
     """Return whether the request is a top-level navigation, whose response the linking page cannot read."""
     by_name = dict(headers)
     destination = by_name.get(b"sec-fetch-dest", b"document")

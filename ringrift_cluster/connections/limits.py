@@ -31,7 +31,7 @@ BODY_WRITER = "ringrift.writer"
 FLUSH_THRESHOLD_BYTES = 16 * 1024
 
 
-class CoalescedWrites:
+class WriteCoalescingTransport:
     """An asyncio transport that buffers small writes until the end of the current event loop iteration.
 
     uvicorn writes the headers and the body of a response separately. Without buffering, that costs two system calls,
@@ -46,23 +46,23 @@ class CoalescedWrites:
 
     def write(self, data: bytes) -> None:
         if not self._parts:
-            self._loop.call_soon(self._send)
+            self._loop.call_soon(self._flush_buffered_writes)
         self._parts.append(data)
         self._bytes += len(data)
         if self._bytes >= FLUSH_THRESHOLD_BYTES:
-            self._send()
+            self._flush_buffered_writes()
 
-    def _send(self) -> None:
+    def _flush_buffered_writes(self) -> None:
         parts, self._parts, self._bytes = self._parts, [], 0
         if parts:
             self._transport.write(b"".join(parts))
 
     def write_eof(self) -> None:
-        self._send()
+        self._flush_buffered_writes()
         self._transport.write_eof()
 
     def close(self) -> None:
-        self._send()
+        self._flush_buffered_writes()
         self._transport.close()
 
     def abort(self) -> None:
@@ -130,7 +130,7 @@ def fit_to_open_file_limit(limits: ConnectionLimits) -> ConnectionLimits:
     return replace(limits, connections=max_connections, handshakes=min(limits.handshakes, max_connections // 4))
 
 
-class Connections:
+class ConnectionTracker:
     """Tracks all connections of a server. Must be used on the server's event loop."""
 
     def __init__(
@@ -139,27 +139,27 @@ class Connections:
         self.limits = limits
         self.clock = clock
         self.refusals: Counter[str] = Counter()
-        self.open: dict[Connection, None] = {}
+        self.open: dict[LimitedHttpConnection, None] = {}
         #: Connections with no request in progress, oldest first. `silent` holds those that have never sent a request.
-        self.silent: dict[Connection, None] = {}
-        self.idle: dict[Connection, None] = {}
+        self.silent: dict[LimitedHttpConnection, None] = {}
+        self.idle: dict[LimitedHttpConnection, None] = {}
         self._sweep: asyncio.TimerHandle | None = None
         #: Cache of the most recently streamed body part and its chunked encoding.
         self._part = self._chunk = b""
 
-    def protocol(self, why_refused: Callable[[bytes, Headers], str] = lambda *_: "") -> type[Connection]:
+    def protocol(self, why_refused: Callable[[bytes, Headers], str] = lambda *_: "") -> type[LimitedHttpConnection]:
         """Return the protocol class that uvicorn instantiates for each connection.
 
         `why_refused` is called with the method and headers of each request. If it returns a reason, the request is
         rejected with that reason.
         """
-        return type("Connection", (Connection,), {"all": self, "why_refused": staticmethod(why_refused)})
+        return type("Connection", (LimitedHttpConnection,), {"all": self, "why_refused": staticmethod(why_refused)})
 
     def metrics(self) -> dict[str, float]:
         """Return the connection count and the number of rejections as metrics."""
         return {"http_connections": len(self.open), "http_refusals_total": sum(self.refusals.values())}
 
-    def chunk(self, part: bytes) -> bytes:
+    def encode_http_chunk(self, part: bytes) -> bytes:
         """Encode a body part as an HTTP chunk. The result is cached because many streams send the same part in turn."""
         if part is not self._part:
             self._part, self._chunk = part, b"%x\r\n%b\r\n" % (len(part), part)
@@ -172,7 +172,7 @@ class Connections:
             next(iter(candidates)).cut("too_many_connections")
         return bool(candidates)
 
-    def enter(self, connection: Connection) -> None:
+    def enter(self, connection: LimitedHttpConnection) -> None:
         if len(self.open) >= self.limits.connections and not self.make_room():
             connection.cut("too_many_connections")
         self.open[connection] = None
@@ -180,7 +180,7 @@ class Connections:
         if self._sweep is None:
             self._sweep = connection.loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, connection.loop)
 
-    def leave(self, connection: Connection) -> None:
+    def leave(self, connection: LimitedHttpConnection) -> None:
         for group in (self.open, self.silent, self.idle):
             group.pop(connection, None)
 
@@ -191,7 +191,7 @@ class Connections:
     def sweep(self) -> None:
         """Close the connections that exceed a time limit or have too much unread data."""
         now = self.clock()
-        unread: list[tuple[int, Connection]] = []
+        unread: list[tuple[int, LimitedHttpConnection]] = []
         for connection in list(self.open):
             size = connection.poll(now, self.limits)
             if size:
@@ -205,7 +205,7 @@ class Connections:
                 total -= size
 
 
-def plain_response(status: int, media_type: str, body: bytes) -> bytes:
+def raw_http_response(status: int, media_type: str, body: bytes) -> bytes:
     """Build a raw HTTP response with `connection: close`."""
     return b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%b" % (
         status,
@@ -216,16 +216,16 @@ def plain_response(status: int, media_type: str, body: bytes) -> bytes:
     )
 
 
-def refusal_response(problem: Problem) -> bytes:
+def raw_rejection_response(problem: Problem) -> bytes:
     """Build the raw HTTP response that rejects a request with `problem`."""
     body = msgspec.json.encode(problems.problem_document(problem))
-    return plain_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
+    return raw_http_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
 
 
-class Connection(HttpToolsProtocol):
+class LimitedHttpConnection(HttpToolsProtocol):
     """An HTTP connection that enforces `ConnectionLimits`. `Connections.protocol` sets the shared class attributes."""
 
-    all: Connections
+    all: ConnectionTracker
     why_refused: Callable[[bytes, Headers], str]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -246,7 +246,7 @@ class Connection(HttpToolsProtocol):
     # asyncio callbacks
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        super().connection_made(CoalescedWrites(transport, self.loop))  # type: ignore[arg-type]
+        super().connection_made(WriteCoalescingTransport(transport, self.loop))  # type: ignore[arg-type]
         self.all.enter(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -255,7 +255,7 @@ class Connection(HttpToolsProtocol):
 
     def data_received(self, data: bytes) -> None:
         if self._linger_until is not None or self._pending_rejection is not None:
-            self._discard(len(data))
+            self._count_discarded_bytes(len(data))
             return
         self._unparsed_bytes += len(data)
         try:
@@ -267,7 +267,7 @@ class Connection(HttpToolsProtocol):
             self.refuse(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
         else:
             if self._unparsed_bytes > self.all.limits.header_bytes:
-                self.refuse(self._too_large())
+                self.refuse(self._headers_too_large_error())
 
     def timeout_keep_alive_handler(self) -> None:
         """Disable uvicorn's keep-alive timeout, because `poll` enforces the idle timeout."""
@@ -284,14 +284,14 @@ class Connection(HttpToolsProtocol):
         self._unparsed_bytes = 0
         self.url += url
         if len(self.url) > self.all.limits.url_bytes:
-            self._refused("uri_too_long", f"the path and query exceed {self.all.limits.url_bytes} bytes")
+            self._abort_request_parsing("uri_too_long", f"the path and query exceed {self.all.limits.url_bytes} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         super().on_header(name, value)
         self._unparsed_bytes = 0
         self._head_bytes += len(name) + len(value)
         if self._head_bytes > self.all.limits.header_bytes or len(self.headers) > self.all.limits.headers:
-            self._problem = self._too_large()
+            self._problem = self._headers_too_large_error()
             raise ValueError(self._problem.detail)
 
     def on_headers_complete(self) -> None:
@@ -299,13 +299,19 @@ class Connection(HttpToolsProtocol):
         method = self.parser.get_method()
         has_body = any(k == b"transfer-encoding" or (k == b"content-length" and v != b"0") for k, v in self.headers)
         if has_body and method in (b"GET", b"HEAD"):
-            self._refused(Code.INVALID, f"a {method.decode()} request must not have a body; use query parameters")
+            self._abort_request_parsing(
+                Code.INVALID, f"a {method.decode()} request must not have a body; use query parameters"
+            )
         if self.parser.should_upgrade() and (has_body or method == b"CONNECT"):
-            self._refused(Code.INVALID, "only HTTP/1.1 is supported; send the request without Upgrade or CONNECT")
+            self._abort_request_parsing(
+                Code.INVALID, "only HTTP/1.1 is supported; send the request without Upgrade or CONNECT"
+            )
         if reason := self.why_refused(method, self.headers):
-            self._refused("other_site", reason)
+            self._abort_request_parsing("other_site", reason)
         if len(self.pipeline) >= self.all.limits.pipelined:
-            self._refused("busy", "too many pipelined requests on this connection; wait for the responses")
+            self._abort_request_parsing(
+                "busy", "too many pipelined requests on this connection; wait for the responses"
+            )
         self.all.silent.pop(self, None)
         self.all.idle.pop(self, None)
         self._since = self.all.clock()
@@ -319,7 +325,7 @@ class Connection(HttpToolsProtocol):
         self._unparsed_bytes = 0
         self._body_bytes += len(body)
         if self.cycle.response_complete:
-            self._discard(len(body))
+            self._count_discarded_bytes(len(body))
         super().on_body(body)
 
     def on_response_complete(self) -> None:
@@ -330,13 +336,17 @@ class Connection(HttpToolsProtocol):
         if unread_body and self.expect_100_continue and not self._body_bytes:
             # The client never received 100 Continue, so its next bytes could be either the body or a new request.
             self._lingering_close()
-        elif self._pending_rejection is not None and not self._in_progress() and not self.transport.is_closing():
+        elif (
+            self._pending_rejection is not None
+            and not self._is_response_in_progress()
+            and not self.transport.is_closing()
+        ):
             self.refuse(self._pending_rejection)
 
     # Direct writes for the replication stream, used after the response headers have been sent
 
     def write_body(self, body: bytes) -> None:
-        self.transport.write(self.all.chunk(body))
+        self.transport.write(self.all.encode_http_chunk(body))
 
     @property
     def full(self) -> bool:
@@ -350,32 +360,32 @@ class Connection(HttpToolsProtocol):
 
     def shutdown(self) -> None:
         """Close the connection at node shutdown. Abort an idle TLS connection instead of waiting for the client."""
-        if not self._in_progress() and self.transport.get_extra_info("ssl_object") is not None:
+        if not self._is_response_in_progress() and self.transport.get_extra_info("ssl_object") is not None:
             self.transport.abort()
         else:
             super().shutdown()
 
-    def _too_large(self) -> Problem:
+    def _headers_too_large_error(self) -> Problem:
         limits = self.all.limits
         return Problem(
             "headers_too_large",
             f"request headers exceed the limit of {limits.headers} headers or {limits.header_bytes} bytes in total",
         )
 
-    def _refused(self, code: str, detail: str) -> None:
+    def _abort_request_parsing(self, code: str, detail: str) -> None:
         self._problem = Problem(code, detail)
         raise ValueError(detail)
 
     def refuse(self, problem: Problem) -> None:
         """Send an error response and close the connection, after responding to earlier complete requests."""
-        if self._in_progress() and not self.cycle.more_body:
+        if self._is_response_in_progress() and not self.cycle.more_body:
             self._pending_rejection = problem
             return
-        if self._in_progress() and (self.cycle.response_started or self.pipeline):
+        if self._is_response_in_progress() and (self.cycle.response_started or self.pipeline):
             self.cut(problem.code)
             return
         self.all.refusals[problem.code] += 1
-        self.transport.write(refusal_response(problem))
+        self.transport.write(raw_rejection_response(problem))
         if self.cycle is not None:
             # Notify a handler that is still reading the request body of the disconnect.
             self.cycle.disconnected = True
@@ -398,12 +408,12 @@ class Connection(HttpToolsProtocol):
         else:
             self.transport.close()
 
-    def _discard(self, count: int) -> None:
+    def _count_discarded_bytes(self, count: int) -> None:
         self._discarded_bytes += count
         if self._discarded_bytes > MAX_DISCARD_BYTES:
             self.cut("too_large")
 
-    def _in_progress(self) -> bool:
+    def _is_response_in_progress(self) -> bool:
         return self.cycle is not None and not self.cycle.response_complete
 
     # Periodic checks
@@ -422,7 +432,7 @@ class Connection(HttpToolsProtocol):
             self._head_since = None if self._head_since is None else now
         if self._head_since is not None and now - self._head_since > limits.head_s:
             self.refuse(Problem("request_timeout", f"request headers were not received within {limits.head_s:g} s"))
-        elif not self._in_progress():
+        elif not self._is_response_in_progress():
             idle_limit_s = limits.head_s if self in self.all.silent else limits.idle_s
             # Once a request has started, it gets the full `head_s`, regardless of the preceding idle time.
             if self._head_since is None and now - self._since > idle_limit_s:

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.connections.limits import refusal_response
+from ringrift_cluster.connections.limits import raw_rejection_response
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
@@ -86,7 +86,7 @@ class PendingConnections:
         if connection in self._pending:
             self._pending.remove(connection)
 
-    def authenticated(self, connection: PendingConnection, voter: str) -> None:
+    def mark_authenticated(self, connection: PendingConnection, voter: str) -> None:
         """Stop tracking a connection that has authenticated as `voter`, and remember its address as trusted."""
         self._origins[voter] = connection.origin
         self.remove(connection)
@@ -103,7 +103,7 @@ def connection_limit_key(address: str) -> str:
     return str(ip)
 
 
-async def accept(
+async def accept_connections(
     listener: socket.socket,
     refusals: Counter[str],
     admit: Callable[[socket.socket, str], None],
@@ -130,7 +130,7 @@ async def accept(
             await asyncio.sleep(0)
 
 
-async def connect(
+async def create_server_transport(
     client_socket: socket.socket,
     protocol: Callable[[], P],
     tls: ssl.SSLContext | None,
@@ -187,7 +187,7 @@ HANDSHAKE_TIMEOUT_S = 10.0
 #: Limits on the time and number of reads spent letting a plain HTTP client on the TLS port receive the error response.
 LINGER_S = 2.0
 DISCARDED_READS = 64
-TLS_REQUIRED_RESPONSE = refusal_response(
+TLS_REQUIRED_RESPONSE = raw_rejection_response(
     Problem(
         Code.INVALID,
         "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca)",
@@ -221,7 +221,9 @@ class HttpListener:
         self._allow_plaintext = clear_too
         self._pending = PendingConnections(handshakes)
         self._handshake_tasks: set[asyncio.Task[None]] = set()
-        self._accept_task = asyncio.get_running_loop().create_task(accept(listener, refusals, self._admit, make_room))
+        self._accept_task = asyncio.get_running_loop().create_task(
+            accept_connections(listener, refusals, self._admit_connection, make_room)
+        )
 
     def close(self) -> None:
         """Stop accepting connections, and close those that have not completed their handshake."""
@@ -235,7 +237,7 @@ class HttpListener:
     async def wait_closed(self) -> None:
         await asyncio.wait({self._accept_task, *self._handshake_tasks})
 
-    def _admit(self, client_socket: socket.socket, origin: str) -> None:
+    def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
         task = asyncio.get_running_loop().create_task(self._handshake(client_socket))
         connection = PendingConnection(origin, task.cancel)
         self._handshake_tasks.add(task)
@@ -260,7 +262,7 @@ class HttpListener:
                 self._refusals["tls"] += 1
                 await _send_tls_required(client_socket)
                 return
-            await connect(
+            await create_server_transport(
                 client_socket, self._protocol, self._tls, HANDSHAKE_TIMEOUT_S, clear_too=self._allow_plaintext
             )
         except (OSError, TimeoutError) as error:

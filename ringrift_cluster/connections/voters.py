@@ -45,13 +45,13 @@ MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _BACKOFF = Backoff(0.1, 0.75)
 
 
-class _BeatApplied(msgspec.Struct):
+class _HeartbeatResponse(msgspec.Struct):
     index: int
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_proposed = msgspec.msgpack.Decoder(rp.Proposed).decode
-_decode_beat = msgspec.json.Decoder(_BeatApplied).decode
+_decode_beat = msgspec.json.Decoder(_HeartbeatResponse).decode
 _decode_leader = msgspec.json.Decoder(Transferred).decode
 
 
@@ -127,7 +127,7 @@ class VoterConnection:
         # Keep the old URLs, because a request in progress may still fail over to a voter that was just removed.
         self._urls |= merged_urls
 
-    def _leader_first(self) -> list[str]:
+    def _voters_leader_first(self) -> list[str]:
         """Return the voters with the leader first, but with recently unreachable voters last.
 
         This node may be unable to reach the leader's address. The other voters forward requests to the leader.
@@ -154,7 +154,7 @@ class VoterConnection:
         # An empty proposal (a barrier) changes nothing, so it is safe to retry.
         retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
         return await self._request_with_failover(
-            self._leader_first, ask, timeout_s, retryable, _BACKOFF.pauses(self._rng)
+            self._voters_leader_first, ask, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
         )
 
     async def heartbeat(self, beat: Beat, timeout_s: float) -> int:
@@ -164,7 +164,7 @@ class VoterConnection:
         """
         body = _encode(beat)
 
-        async def ask(voter: str, remaining_s: float) -> _BeatApplied:
+        async def ask(voter: str, remaining_s: float) -> _HeartbeatResponse:
             return await self._post(voter, HEARTBEAT, body, _decode_beat, remaining_s)
 
         return (await self._request_with_failover(self._order.copy, ask, timeout_s)).index
@@ -177,7 +177,7 @@ class VoterConnection:
             within_s = min(remaining_s, TRANSFER_TIMEOUT_S)
             return await self._post(voter, "/admin/election/start", body, _decode_leader, within_s, "application/json")
 
-        return (await self._request_with_failover(self._leader_first, ask, TOTAL_TRANSFER_TIMEOUT_S)).leader_id
+        return (await self._request_with_failover(self._voters_leader_first, ask, TOTAL_TRANSFER_TIMEOUT_S)).leader_id
 
     async def _request_with_failover(
         self,
@@ -276,7 +276,7 @@ async def read_response_body(response: httpx.Response) -> bytes:
     return bytes(body)
 
 
-def describe_refusal(voter: str, status: int, problem: ProblemDocument) -> str:
+def describe_voter_error(voter: str, status: int, problem: ProblemDocument) -> str:
     """Describe an error response from a voter, and add the remedy if it is known."""
     message = f"voter {voter} returned HTTP {status}: {problem.detail or problem.code or 'no reason given'}"
     if status == httpx.codes.UNAUTHORIZED:
@@ -287,7 +287,7 @@ def describe_refusal(voter: str, status: int, problem: ProblemDocument) -> str:
 
 
 def _replica_error(voter: str, status: int, problem: ProblemDocument) -> rp.ReplicaError:
-    message = describe_refusal(voter, status, problem)
+    message = describe_voter_error(voter, status, problem)
     kind = ERROR_KINDS.get(problem.code)
     if status in (404, 405) or (kind is not None and kind.ask_another):
         return rp.NoLeader(message)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
@@ -18,7 +18,7 @@ from statemachine.settings.game_configs import Training
 from statemachine.state import State
 from statemachine.work import availability, checkpoints
 from statemachine.work.project_versions import PROJECT
-from statemachine.work.window import games_for, totals_with_shared_games
+from statemachine.work.window import totals_with_shared_games, trainable_game_files
 
 #: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
@@ -45,10 +45,10 @@ Expiry = tuple[str, str]
 
 def expire_artifacts(state: State) -> list[Command]:
     """Remove the next expired artifacts from the registry. The nodes that store them then delete their copies."""
-    return [ForgetArtifact(digest, reason) for digest, reason in islice(expired(state), MAX_EXPIRED)]
+    return [ForgetArtifact(digest, reason) for digest, reason in islice(expired_artifacts(state), MAX_EXPIRED)]
 
 
-def expired(state: State) -> Iterator[Expiry]:
+def expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing uses it. No rule covers user uploads (except
@@ -56,14 +56,14 @@ def expired(state: State) -> Iterator[Expiry]:
     """
     listed = {version.digest for project in state.projects().values() for version in project.versions}
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
-    for digest, reason in _past_lifetime(state):
+    for digest, reason in _artifacts_past_lifetime(state):
         if not any(digest in users for users in in_use):
             yield digest, reason
 
 
-def _past_lifetime(state: State) -> Iterator[Expiry]:
+def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:
     for game in state.configs():
-        if state.index.game_of(game) == game:
+        if state.index.root_config(game) == game:
             yield from _expired_games_and_models(state, game)
     since = state.now_ms - state.retention.work_ms
     for (kind, key), files in state.index.artifacts.items():
@@ -82,17 +82,17 @@ def _expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
     borrowed: set[str] = set()
     for key in (game, *branches):
         if (config := state.config(key)) is not None:
-            old_games[key] = _old_games(state, key, config.training, borrowed)
+            old_games[key] = _expired_game_files(state, key, config.training, borrowed)
         elif 0 < branches[key].finished_at_ms < since:
             # A finished branch keeps its games for the retention period, during which its parent may still take it
             # over.
             old_games[key] = (digest for _, digest in state.index.artifacts.get(("games", key), ()))
     for key, digests in old_games.items():
         yield from ((digest, "older than every training window") for digest in digests if digest not in borrowed)
-        yield from _old_models(state, key)
+        yield from _expired_models(state, key)
 
 
-def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -> list[str]:
+def _expired_game_files(state: State, key: str, training: Training, borrowed: set[str]) -> list[str]:
     """Return a config's own game files that are older than its last `window_multiple` training windows, oldest first.
 
     Files of other configs that fall within these windows are added to `borrowed`. Imported games never displace
@@ -100,11 +100,13 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
     training reads older files instead.
     """
     totals = totals_with_shared_games(state, key)
-    limit = window_games(training, totals.games_behind if totals else 0) * state.retention.window_multiple
+    limit = (
+        window_size_in_games(training, totals.champion_game_count if totals else 0) * state.retention.window_multiple
+    )
     old = []
     served: dict[str, bool] = {}
     newer = newer_played = 0
-    for _, digest, config, games, imported, holders in games_for(state, key):
+    for _, digest, config, games, imported, holders in trainable_game_files(state, key):
         if (newer if imported else newer_played) >= limit:
             if config == key:
                 old.append(digest)
@@ -112,7 +114,7 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
         if config != key:
             borrowed.add(digest)
         if holders not in served:
-            served[holders] = not availability.is_unavailable(state, digest)
+            served[holders] = not availability.is_artifact_unavailable(state, digest)
         if served[holders]:
             newer += games
             if not imported:
@@ -120,12 +122,12 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
     return old[::-1]
 
 
-def _old_models(state: State, key: str) -> Iterator[Expiry]:
+def _expired_models(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
             yield digest, "the work item that reproduced this model has been deleted"
     deletable = model_registry.deletable_models(state, key)
-    champion = state.models.get(queries.champion(state, key))
+    champion = state.models.get(queries.champion_digest(state, key))
     # A candidate that could not be evaluated may be the best model, so keep it until a later model wins a gating match.
     since = champion.seq if champion and not model_registry.is_initial_champion(champion) else 0
     rejected = [
@@ -150,14 +152,14 @@ def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Exp
     artifacts, jobs = state.artifacts, state.jobs
     match_job = re.compile(_PIPELINE_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     model_jobs = {artifacts[digest].job for _, digest in state.index.artifacts.get(("model", key), ())}
-    contenders = (queries.champion(state, key), *queries.candidates(state, key))
+    contenders = (queries.champion_digest(state, key), *queries.candidate_digests(state, key))
     training_items = {state.models[digest].work for digest in contenders if digest}
     newest_jobs: dict[str, str] = {}
     for _, digest in reversed(state.index.artifacts[kind, key]):
         job = artifacts[digest].job
         if (match := match_job(job)) is None or digest in state.models:
             continue
-        if checkpoints.is_managed(state, artifacts[digest]):
+        if checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
             continue
         if (step := match["step"]) is None:
             if job not in jobs and job not in model_jobs:

@@ -18,26 +18,26 @@ import httpx
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
 from ringrift_cluster.controllers.evaluation.audits import queue_audits
-from ringrift_cluster.controllers.evaluation.match_plans import play_plans
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.ratings import rate_champions
 from ringrift_cluster.controllers.experiments.branches import end_branches
-from ringrift_cluster.controllers.experiments.heuristics import try_weights
+from ringrift_cluster.controllers.experiments.heuristics import start_weight_tests
 from ringrift_cluster.controllers.experiments.populations import run_populations
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
 from ringrift_cluster.controllers.health.faults import release_quarantined_nodes, stop_hung_jobs
-from ringrift_cluster.controllers.health.heartbeat_batches import batches
-from ringrift_cluster.controllers.health.suspect_probes import Suspect
+from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
+from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.controllers.training.rollback import watch_champions
+from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import TaskReport, supervise
-from statemachine.commands import Command, command_problem, encode_command, kind_of
+from statemachine.commands import Command, command_problem, command_wire_name, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.peers import VouchForPeer
 from statemachine.errors import Code, Rejected
@@ -56,14 +56,14 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "training": (queue_training, 5.0),
     "validation": (validate_models, 5.0),
     "promotion": (run_gauntlets, 5.0),
-    "watch": (watch_champions, 5.0),
+    "watch": (check_champion_regressions, 5.0),
     "rating": (rate_champions, 10.0),
-    "plans": (play_plans, 5.0),
+    "plans": (advance_match_plans, 5.0),
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
     "holds": (release_quarantined_nodes, 5.0),
     "searches": (run_searches, 5.0),
-    "heuristics": (try_weights, 5.0),
+    "heuristics": (start_weight_tests, 5.0),
     "audits": (queue_audits, 30.0),
     "branches": (end_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
@@ -90,7 +90,7 @@ STALE_STATE_CODES = frozenset(
 )
 
 
-class Controllers:
+class ControllerManager:
     """Runs every controller in its own loop. The controllers act only while this node is the leader."""
 
     def __init__(
@@ -119,11 +119,11 @@ class Controllers:
         """Run the controller loops until cancelled, restarting any loop that fails."""
         async with asyncio.TaskGroup() as group:
             for name, (policy, every_s) in self._policies.items():
-                group.create_task(self._supervised(name, partial(self._loop, name, policy, every_s)))
-            group.create_task(self._supervised("liveness", self._liveness))
-            group.create_task(self._supervised("target_elo", self._record_ratings))
+                group.create_task(self._run_supervised(name, partial(self._loop, name, policy, every_s)))
+            group.create_task(self._run_supervised("liveness", self._run_liveness_probes))
+            group.create_task(self._run_supervised("target_elo", self._record_ratings))
 
-    async def _supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
+    async def _run_supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         await supervise(self.reports[name], run, clock=self._monotonic_s, wall_s=self._wall_s)
 
     def _is_leader(self) -> bool:
@@ -138,7 +138,7 @@ class Controllers:
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             try:
-                index, duration_s, refused, count = await self._run_policy(name, policy)
+                index, duration_s, refused, count = await self._run_controller_once(name, policy)
             except ReplicaError as error:
                 # The leader has changed or the proposal queue is full. The next run recomputes the commands.
                 report.record_failure(error)
@@ -152,7 +152,7 @@ class Controllers:
             await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, SLEEP_FACTOR * duration_s))
             await self._replica.wait_for(index + 1, every_s)
 
-    async def _run_policy(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
+    async def _run_controller_once(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
         """Run a controller once and propose its commands.
 
         Return the resulting Raft log index, the controller's run time in seconds, whether any command was rejected for
@@ -171,15 +171,17 @@ class Controllers:
         report.enabled, commands, duration_s = read_result.value
         index = read_result.index
         refused = False
-        for batch in self._batches(name, commands):
-            index, codes = await self._propose(name, batch)
+        for batch in self._batch_commands(name, commands):
+            index, codes = await self._propose_batch(name, batch)
             refused |= not STALE_STATE_CODES.issuperset(codes)
         return index, duration_s, refused, len(commands)
 
-    def _batches(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
-        return batches(self._encode(name, commands), lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES)
+    def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
+        return split_into_batches(
+            self._encode_commands(name, commands), lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES
+        )
 
-    def _encode(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
+    def _encode_commands(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
         """Yield each command with its encoding. Skip commands that the Raft log cannot accept, which would block the
         rest.
         """
@@ -187,12 +189,12 @@ class Controllers:
             data = encode_command(command)
             if problem := command_problem(data):
                 self.refusals["unfit"] = self.refusals.get("unfit", 0) + 1
-                kind = kind_of(command)
+                kind = command_wire_name(command)
                 log.warning("event=command_unfit controller=%s command=%s detail=%s", name, kind, problem)
             else:
                 yield command, data
 
-    async def _propose(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[str]]:
+    async def _propose_batch(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[str]]:
         """Propose a batch, and return the index of its Raft log entry and the error codes of rejected commands."""
         codes: list[str] = []
         proposed = await self._replica.propose([data for _, data in batch])
@@ -216,7 +218,7 @@ class Controllers:
     async def _record_ratings(self) -> None:
         """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
         report = self.reports["target_elo"]
-        fitted: list[target_elo.FitInput] = []
+        fitted: list[target_elo.RatingFitInput] = []
         while True:
             await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
             if not self._is_leader():
@@ -224,11 +226,11 @@ class Controllers:
                 continue
             start_s = self._monotonic_s()
             try:
-                inputs = (await self._replica.read(target_elo.fit_inputs)).value
+                inputs = (await self._replica.read(target_elo.collect_rating_inputs)).value
                 commands = await asyncio.to_thread(target_elo.fit_ratings, inputs) if inputs != fitted else []
                 duration_s = self._monotonic_s() - start_s
-                for batch in self._batches("target_elo", commands):
-                    await self._propose("target_elo", batch)
+                for batch in self._batch_commands("target_elo", commands):
+                    await self._propose_batch("target_elo", batch)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
@@ -237,7 +239,7 @@ class Controllers:
             # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
             await asyncio.sleep(SLEEP_FACTOR * duration_s)
 
-    async def _liveness(self) -> None:
+    async def _run_liveness_probes(self) -> None:
         report = self.reports["liveness"]
         while True:
             await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
@@ -246,28 +248,28 @@ class Controllers:
                 continue
             try:
                 node_id = self._replica.status().node_id
-                suspects = await self._replica.read(partial(suspect_probes.suspects, leader=node_id))
+                suspects = await self._replica.read(partial(suspect_probes.suspects_to_probe, leader=node_id))
                 witnesses = await asyncio.gather(*(self._probe_suspect(suspect, node_id) for suspect in suspects.value))
                 pairs = zip(suspects.value, witnesses, strict=True)
                 commands = [
                     VouchForPeer(probed.peer, probed.incarnation, witness) for probed, witness in pairs if witness
                 ]
                 # Probes take up to 2 seconds, so check that this node is still the leader.
-                for batch in self._batches("liveness", commands) if self._is_leader() else ():
-                    await self._propose("liveness", batch)
+                for batch in self._batch_commands("liveness", commands) if self._is_leader() else ():
+                    await self._propose_batch("liveness", batch)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
             report.record_success(self._wall_s())
 
-    async def _probe_suspect(self, suspect: Suspect, node_id: str) -> str:
+    async def _probe_suspect(self, suspect: SuspectNode, node_id: str) -> str:
         """Return the name of a node that can reach the suspect, or "" if none can. This node is tried first."""
         if await is_node_reachable(self._http, suspect.peer, suspect.address):
             return node_id
-        results = await asyncio.gather(*(self._probe_from(address, suspect.peer) for _, address in suspect.helpers))
+        results = await asyncio.gather(*(self._probe_via_node(address, suspect.peer) for _, address in suspect.helpers))
         return next((name for (name, _), reachable in zip(suspect.helpers, results, strict=True) if reachable), "")
 
-    async def _probe_from(self, helper: str, peer: str) -> bool:
+    async def _probe_via_node(self, helper: str, peer: str) -> bool:
         """Ask the node at the address `helper` to probe `peer`, and return whether `peer` responded."""
         try:
             response = await self._http.get(f"{helper}/probes/{quote(peer, safe='')}", timeout=INDIRECT_TIMEOUT_S)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
-from executors.text.suggestions import known_names, similar
+from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.compat.names import PARAMETERS
 from ringrift_cluster.controllers.work_items import with_upstream_inputs
 from statemachine import queries
@@ -24,28 +24,28 @@ from statemachine.types import Input, Needs, Take
 from statemachine.work.queue import has_active_worker
 
 #: The inputs that a game config supplies automatically to programs that read them.
-DEFAULT_INPUTS = {"model": queries.champion, WEIGHTS: heuristics.weights}
+DEFAULT_INPUTS = {"model": queries.champion_digest, WEIGHTS: heuristics.selfplay_weights_digest}
 
 
-def complete(state: State, command: AddWork) -> AddWork:
+def apply_work_defaults(state: State, command: AddWork) -> AddWork:
     """Return the work item with its defaults filled in. A resubmitted item gets the same defaults as the original."""
     existing = state.work.get(command.work)
     if existing is not None:
         existing_params = existing.spec.params if existing.spec.template and not command.template else {}
-        command = _with_template(state, command, existing.spec.template, existing_params)
+        command = _apply_default_template(state, command, existing.spec.template, existing_params)
         return with_default_inputs(state, replace(command, needs=command.needs or existing.spec.needs))
     config = state.config(command.config)
     if config is None and not command.template:
         return command
     stage = config.stages.get(command.work_type) if config is not None else None
     if not command.template and stage is not None and not has_active_worker(state, command.work_type, command.config):
-        stage_item = _as_stage(state, command, stage)
+        stage_item = _apply_stage_defaults(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
         # that is left to external workers might never run.
         command = stage_item if missing_arguments(state, stage_item) in ("", "{model}") else command
-    command = _with_template(state, command, command.template, {})
+    command = _apply_default_template(state, command, command.template, {})
     if command.needs is None and command.template and config is not None:
-        command = replace(command, needs=_needs(state, config, command))
+        command = replace(command, needs=_default_resource_needs(state, config, command))
     return with_default_inputs(state, command)
 
 
@@ -58,7 +58,7 @@ def missing_arguments(state: State, command: AddWork) -> str:
     if missing := templates.missing_placeholders(template, command, names):
         return " and ".join(f"{{{name}}}" for name in missing)
     missing_lists = [
-        prefix for prefix in templates.list_prefixes(template) if not any(n.startswith(prefix) for n in names)
+        prefix for prefix in templates.input_list_prefixes(template) if not any(n.startswith(prefix) for n in names)
     ]
     config = state.config(command.config)
     if missing_lists or (
@@ -72,7 +72,7 @@ def external_worker_note(state: State, command: AddWork) -> str:
     """Explain why a work item without a template waits for an external worker."""
     config = state.config(command.config)
     stage = config.stages.get(command.work_type) if config is not None else None
-    stage_item = _as_stage(state, command, stage) if stage is not None else command
+    stage_item = _apply_stage_defaults(state, command, stage) if stage is not None else command
     missing = missing_arguments(state, stage_item) if stage_item.template else ""
     detail = f", and is missing {missing} for its config's template {stage_item.template!r}" if missing else ""
     hint = _template_hint(state, command)
@@ -93,10 +93,10 @@ def typo_warnings(state: State, command: AddWork) -> list[str]:
     configs = state.configs()
     if command.config in configs:
         types = configs[command.config].stages
-        if command.work_type not in types and similar(command.work_type, types):
-            return [f"no stage has the type {command.work_type!r}{known_names(command.work_type, types)}"]
+        if command.work_type not in types and find_similar_names(command.work_type, types):
+            return [f"no stage has the type {command.work_type!r}{known_names_hint(command.work_type, types)}"]
     elif command.config and configs:
-        return [f"the game config {command.config!r} has no settings{known_names(command.config, configs)}"]
+        return [f"the game config {command.config!r} has no settings{known_names_hint(command.config, configs)}"]
     return []
 
 
@@ -127,7 +127,7 @@ def stage_problem(state: State, config: GameConfig) -> str:
     by_games = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
     for kind, stage in config.stages.items():
         for params in (stage.params, *by_games.get(kind, {}).values()):
-            if obsolete_names := params.keys() - renamed(state.template(stage.template), params).keys():
+            if obsolete_names := params.keys() - rename_obsolete_params(state.template(stage.template), params).keys():
                 old = min(obsolete_names)
                 return (
                     f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
@@ -142,7 +142,7 @@ def templates_for_engine(state: State, engine: str, template: str) -> list[str]:
     those.
     """
     ranked = [
-        (engine_modes.rank(program), name)
+        (engine_modes.program_preference_rank(program), name)
         for name, candidate in state.templates().items()
         if (program := engine_modes.find_program(candidate.argv)) is not None and engine in program.engines
     ]
@@ -150,34 +150,34 @@ def templates_for_engine(state: State, engine: str, template: str) -> list[str]:
     return [name for name in names if _same_project(state, name, template)] or names
 
 
-def _as_stage(state: State, command: AddWork, stage: Stage) -> AddWork:
+def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWork:
     """Return the work item with the template and parameters of a stage.
 
     If the stage's program does not support the requested engine, another template from the same project is used.
     """
     template = state.template(stage.template)
-    params = renamed(template, command.params)
+    params = rename_obsolete_params(template, command.params)
     program = engine_modes.find_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
-    if engine and program is not None and program.word(engine) is None:
-        for name in templates_for_engine(state, engine_modes.canonical_name(engine), stage.template)[:1]:
+    if engine and program is not None and program.engine_name_in_program(engine) is None:
+        for name in templates_for_engine(state, engine_modes.canonical_engine_name(engine), stage.template)[:1]:
             if _same_project(state, name, stage.template):
                 return with_default_inputs(state, replace(command, template=name, params=params))
     return with_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
 
 
-def _with_template(state: State, command: AddWork, name: str, defaults: Mapping[str, str]) -> AddWork:
+def _apply_default_template(state: State, command: AddWork, name: str, defaults: Mapping[str, str]) -> AddWork:
     """Return the work item with `name` as its default template, and its parameters renamed for the template."""
     template = state.template(command.template or name)
-    params = {**defaults, **renamed(template, command.params)}
+    params = {**defaults, **rename_obsolete_params(template, command.params)}
     return replace(command, template=command.template or name, params=params)
 
 
-def renamed(template: Template | None, params: dict[str, str]) -> dict[str, str]:
+def rename_obsolete_params(template: Template | None, params: dict[str, str]) -> dict[str, str]:
     """Rename obsolete parameters to their current names, if the template reads only the current names."""
     if template is None or not PARAMETERS.keys() & params.keys():
         return params
-    template_params = templates.parameters(template)
+    template_params = templates.used_parameter_names(template)
     names = {
         old: new
         for old, new in PARAMETERS.items()
@@ -186,7 +186,7 @@ def renamed(template: Template | None, params: dict[str, str]) -> dict[str, str]
     return {names.get(name, name): value for name, value in params.items()}
 
 
-def _needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
+def _default_resource_needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
     """Return the resource needs of the stage with the same template, or with the same work type and project."""
     stages = config.stages
     for stage in stages.values():
@@ -215,7 +215,7 @@ def with_default_inputs(state: State, command: AddWork) -> AddWork:
     template = state.template(command.template)
     if template is None:
         return command
-    template_params = templates.parameters(template)
+    template_params = templates.used_parameter_names(template)
     if engine_modes.weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
     wanted = template_params.difference(command.params, template.defaults, input_names(command))
@@ -244,6 +244,6 @@ def _first_model_producer(state: State, config: str, old: Work | None) -> str:
     """
     if old is not None:
         return next((take.work for take in old.takes or () if take.name == "model"), "")
-    if state.cluster.feature_level < FEATURE_LEVELS[AddWork2] or queries.champion(state, config):
+    if state.cluster.feature_level < FEATURE_LEVELS[AddWork2] or queries.champion_digest(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")

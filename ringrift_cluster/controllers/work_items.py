@@ -24,7 +24,7 @@ LOST_AFTER_MS = 1_800_000
 LOST_INPUT_REASON = "no node has one of its input files any more"
 
 
-def is_lost(state: State, digest: str) -> bool:
+def is_artifact_lost(state: State, digest: str) -> bool:
     """Return whether an artifact has no copies, or has copies only on nodes that have long been unreachable.
 
     An artifact in an object store or on an external worker is never considered lost.
@@ -41,23 +41,23 @@ def is_lost(state: State, digest: str) -> bool:
 
 def is_available(state: State, digest: str) -> bool:
     """Return whether an artifact is registered and not lost."""
-    return digest in state.artifacts and not is_lost(state, digest)
+    return digest in state.artifacts and not is_artifact_lost(state, digest)
 
 
 def has_lost_input(state: State, item: Work) -> bool:
     """Return whether a pending work item needs an input file that is lost."""
-    return item.status is WorkStatus.PENDING and _any_lost(state, item.reads)
+    return item.status is WorkStatus.PENDING and _any_artifact_lost(state, item.reads)
 
 
-def _any_lost(state: State, digests: Iterable[str]) -> bool:
+def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
     by_holders = {
         artifact.holders: artifact.digest for artifact in map(state.artifacts.get, digests) if artifact is not None
     }
-    return any(is_lost(state, digest) for digest in by_holders.values())
+    return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 
-def models_read(state: State, key: str, wanted: Callable[[State, str], bool]) -> set[str]:
+def models_in_use(state: State, key: str, wanted: Callable[[State, str], bool]) -> set[str]:
     """Return the models and heuristic weights of a config that unfinished work items read and that satisfy `wanted`.
 
     The result is small regardless of the number of pending items.
@@ -92,7 +92,7 @@ def numbered_items(state: State, stem: str, more: int = 1, end: str = "") -> tup
     return items, [f"{stem}-{number}{end}" for number in range(len(items), len(items) + more)]
 
 
-def next_name(state: State, stem: str) -> str | None:
+def next_item_name(state: State, stem: str) -> str | None:
     """Return the name for the next work item: `stem` followed by the next unused number.
 
     Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
@@ -114,7 +114,7 @@ def again_at_ms(state: State, item: Work) -> int:
     return item.finished_at_ms + RETRY_AFTER_MS if item.finished_at_ms > since else 0
 
 
-def params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
+def scheduled_params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
     """Return the scheduled parameters that apply after `games` games. The latest value of each parameter wins."""
     params: dict[str, str] = {}
     for threshold in sorted(schedule):
@@ -123,7 +123,7 @@ def params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
     return params
 
 
-def work_item(
+def build_stage_item(
     name: str,
     work_type: str,
     config: str,

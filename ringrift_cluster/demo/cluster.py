@@ -69,7 +69,7 @@ class DemoPlan:
 
 
 @dataclass
-class _Node:
+class _NodeProcess:
     name: str
     process: subprocess.Popen[bytes] | None = None
     started_s: float = 0.0
@@ -84,14 +84,14 @@ class NodeProcesses:
     plan: DemoPlan
     folder: Path
     cpu_slots: int
-    nodes: dict[str, _Node] = field(default_factory=dict)
+    nodes: dict[str, _NodeProcess] = field(default_factory=dict)
     #: Messages about node exits and restarts, oldest first.
     story: list[str] = field(default_factory=list)
 
     def start(self) -> None:
         for name in self.plan.names:
-            self.nodes[name] = _Node(name)
-            self._launch(self.nodes[name])
+            self.nodes[name] = _NodeProcess(name)
+            self._launch_node(self.nodes[name])
 
     def restart_dead(self) -> None:
         """Restart each node that has exited, once its backoff delay has passed."""
@@ -109,7 +109,7 @@ class NodeProcesses:
                 cause = f"signal {-exit_code}" if exit_code < 0 else f"exit code {exit_code}"
                 self.story.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")
             elif now >= node.next_start_s:
-                self._launch(node)
+                self._launch_node(node)
 
     def pid(self, name: str) -> int | None:
         process = self.nodes[name].process
@@ -161,7 +161,7 @@ class NodeProcesses:
             deadline = time.monotonic() + timeout_s
             while processes := self._job_processes():
                 if targets := [p for p in processes if signal_number == signal.SIGKILL or p.pid not in signalled_pids]:
-                    _signal(targets, signal_number)
+                    _signal_processes(targets, signal_number)
                 signalled_pids |= {process.pid for process in processes}
                 if time.monotonic() > deadline:
                     break
@@ -182,7 +182,7 @@ class NodeProcesses:
                     processes.append(process)
         return processes
 
-    def _launch(self, node: _Node) -> None:
+    def _launch_node(self, node: _NodeProcess) -> None:
         node_dir = self.folder / node.name
         node_dir.mkdir(parents=True, exist_ok=True)
         is_voter = node.name in self.plan.names[: self.plan.voters]
@@ -195,10 +195,10 @@ class NodeProcesses:
             *("--progress-every-s", "2", "--stop-jobs", "--exit-with-parent", str(os.getpid())),
         ]
         with self.log_file(node.name).open("ab") as log:
-            node.process = self._spawn(command, log)
+            node.process = self._spawn_process(command, log)
         node.started_s = time.monotonic()
 
-    def _spawn(self, command: list[str], log: BinaryIO) -> subprocess.Popen[bytes]:
+    def _spawn_process(self, command: list[str], log: BinaryIO) -> subprocess.Popen[bytes]:
         # A separate session ensures that Ctrl-C reaches only the demo process, which then stops the nodes in order.
         return subprocess.Popen(
             command,
@@ -206,17 +206,17 @@ class NodeProcesses:
             stdout=log,
             stderr=subprocess.STDOUT,
             start_new_session=True,
-            env={**_environment(), "PYTHONUNBUFFERED": "1"},
+            env={**_clean_environment(), "PYTHONUNBUFFERED": "1"},
         )
 
 
-def _environment() -> dict[str, str]:
+def _clean_environment() -> dict[str, str]:
     """Return the current environment without node settings, which would belong to another cluster."""
     excluded = {*setting_variable_names(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
     return {name: value for name, value in os.environ.items() if name not in excluded}
 
 
-def _signal(processes: list[psutil.Process], signal_number: signal.Signals) -> None:
+def _signal_processes(processes: list[psutil.Process], signal_number: signal.Signals) -> None:
     """Signal each process, or its whole process group if it is the group leader.
 
     Signalling the group also reaches child processes of a workload that have cleared their environment.
@@ -229,7 +229,7 @@ def _signal(processes: list[psutil.Process], signal_number: signal.Signals) -> N
                 process.send_signal(signal_number)
 
 
-def prepare(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
+def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
     """Return the plan stored in the data directory, or create and store a new plan that uses free ports.
 
     Raises DemoError if the directory contains unrelated files or the ports are in use.

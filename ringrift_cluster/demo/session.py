@@ -20,7 +20,7 @@ from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster, why_elsew
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
-from ringrift_cluster.demo.cluster import MARKER, DemoError, DemoPlan, NodeProcesses, prepare
+from ringrift_cluster.demo.cluster import MARKER, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
 from ringrift_cluster.demo.view import ClusterObserver, GameRate, Snapshot, render_screen
 from statemachine.errors import Code, Rejected
 from statemachine.replica import ReplicaError
@@ -78,7 +78,7 @@ def main(options: DemoOptions) -> int:
     requested = DemoPlan(options.base_port, options.voters, options.followers)
     resumed = not options.fresh and (options.data_dir / MARKER).exists()
     try:
-        plan = prepare(options.data_dir.absolute(), requested, options.fresh)
+        plan = load_or_create_plan(options.data_dir.absolute(), requested, options.fresh)
     except DemoError as error:
         sys.stderr.write(f"ringrift-node demo: {error}\n")
         return 2
@@ -92,10 +92,10 @@ def main(options: DemoOptions) -> int:
     # Divide the cores among the followers so that a small machine is not oversubscribed.
     slots = max(usable_cores() // max(plan.followers, 1), 1)
     nodes = NodeProcesses(plan, options.data_dir.absolute(), slots)
-    return asyncio.run(_Session(options, nodes, console).run())
+    return asyncio.run(_DemoSession(options, nodes, console).run())
 
 
-class _Session:
+class _DemoSession:
     def __init__(self, options: DemoOptions, nodes: NodeProcesses, console: Console) -> None:
         self._options = options
         self._nodes = nodes
@@ -127,7 +127,7 @@ class _Session:
                     self._print(other_cluster_note)
                 if api != DEFAULT_API or own_cluster():
                     self._print(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
-                reason = await self._watch()
+                reason = await self._monitor_run()
         except DemoError as error:
             reason = str(error)
         finally:
@@ -140,11 +140,11 @@ class _Session:
             if orphan_count:
                 self._print(f"terminated job processes left behind by crashed nodes: {orphan_count}")
         self._console.print(
-            view.summary(self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.story),
+            view.format_run_summary(self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.story),
             highlight=False,
             soft_wrap=True,
         )
-        path = view.chart(self._snapshot, self._nodes.folder)
+        path = view.plot_rating_chart(self._snapshot, self._nodes.folder)
         if path is not None:
             self._print(f"Elo chart: {path}")
         if reason:
@@ -163,7 +163,7 @@ class _Session:
             if snapshot and snapshot.status["leader_id"] and snapshot.status["ready"]:
                 self._snapshot = snapshot
                 return
-            await self._pause(0.2)
+            await self._sleep_unless_stopped(0.2)
             if self._stop.is_set():
                 raise DemoError("interrupted before the cluster elected a leader")
         first_node = self._nodes.plan.names[0]
@@ -187,15 +187,15 @@ class _Session:
                 if not rejections:
                     return
                 last_error = rejections[0].detail
-            await self._pause(0.2)
+            await self._sleep_unless_stopped(0.2)
         raise DemoError(f"failed to apply the demo's cluster settings: {last_error}")
 
-    async def _watch(self) -> str:
+    async def _monitor_run(self) -> str:
         """Display progress and restart crashed nodes until the run ends. Return an error message, or "" on success."""
         options = self._options
         loop = asyncio.get_running_loop()
         poll_count = 0
-        with self._live() as live:
+        with self._live_display() as live:
             while not self._stop.is_set():
                 self._nodes.restart_dead()
                 snapshot = await self._observer.poll(
@@ -207,7 +207,7 @@ class _Session:
                     self._snapshot = snapshot
                     self._progress.take(snapshot)
                     self._rate.add(snapshot)
-                self._show(live, elapsed, poll_count)
+                self._show_progress(live, elapsed, poll_count)
                 promotions = len(self._progress.promotion_times_s)
                 if options.until_promotions is not None and promotions >= options.until_promotions:
                     await self._wait_for_final_rating()
@@ -219,7 +219,7 @@ class _Session:
                         f"time limit of {options.minutes:g} min reached after "
                         f"{promotions} of {options.until_promotions} promotions"
                     )
-                await self._pause(POLL_INTERVAL_S)
+                await self._sleep_unless_stopped(POLL_INTERVAL_S)
         if options.until_promotions is not None:
             return f"stopped after {len(self._progress.promotion_times_s)} of {options.until_promotions} promotions"
         return ""
@@ -239,21 +239,21 @@ class _Session:
                 is_rating = any(j["work"].startswith("rating-") for j in snapshot.jobs)
                 if loop.time() - started_s > 4 * POLL_INTERVAL_S and not is_rating and not pending_evaluations:
                     return
-            await self._pause(POLL_INTERVAL_S)
+            await self._sleep_unless_stopped(POLL_INTERVAL_S)
 
-    async def _pause(self, seconds: float) -> None:
+    async def _sleep_unless_stopped(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 
     @contextlib.contextmanager
-    def _live(self) -> Iterator[Live | None]:
+    def _live_display(self) -> Iterator[Live | None]:
         if self._options.headless or not self._console.is_terminal:
             yield None
             return
         with Live(console=self._console, auto_refresh=False, screen=False, transient=True) as live:
             yield live
 
-    def _show(self, live: Live | None, elapsed: float, poll_count: int) -> None:
+    def _show_progress(self, live: Live | None, elapsed: float, poll_count: int) -> None:
         snapshot = self._snapshot
         if live is not None:
             pids = {name: self._nodes.pid(name) for name in self._nodes.plan.names}
@@ -262,7 +262,8 @@ class _Session:
             status = snapshot.status
             self._print(
                 f"{elapsed:6.0f} s  leader {status.get('leader_id')}  term {status.get('term')}  "
-                f"games {snapshot.counted_games + snapshot.running_job_games:,} ({self._rate.per_second:.1f}/s)  "
+                f"games {snapshot.completed_game_count + snapshot.running_job_games:,} "
+                f"({self._rate.per_second:.1f}/s)  "
                 f"promotions {snapshot.promotions}  running "
                 + (", ".join(f"{j['work_type']} {j['config']}" for j in snapshot.jobs) or "nothing")
             )

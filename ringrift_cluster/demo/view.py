@@ -38,7 +38,7 @@ class Snapshot:
         return sum(t["promotions"] for t in self.status.get("totals", {}).values())
 
     @property
-    def counted_games(self) -> int:
+    def completed_game_count(self) -> int:
         """Number of self-play games from completed jobs, with each job counted once."""
         return sum(t["games"] for t in self.status.get("totals", {}).values())
 
@@ -102,12 +102,14 @@ def untrained_and_champion_ratings(snapshot: Snapshot) -> dict[str, tuple[float,
     return ratings
 
 
-def summary(
+def format_run_summary(
     snapshot: Snapshot, elapsed_s: float, promotion_times_s: Sequence[float], restart_messages: Sequence[str]
 ) -> str:
     """Return a plain-text summary of the run."""
     status = snapshot.status
-    lines = [f"ran for {elapsed_s:.0f} s; total promotions: {snapshot.promotions}, games: {snapshot.counted_games:,}"]
+    lines = [
+        f"ran for {elapsed_s:.0f} s; total promotions: {snapshot.promotions}, games: {snapshot.completed_game_count:,}"
+    ]
     if promotion_times_s:
         lines.append("promotions in this run occurred at " + ", ".join(f"{t:.0f} s" for t in promotion_times_s))
     for config, totals in sorted(status.get("totals", {}).items()):
@@ -130,7 +132,7 @@ def summary(
     return "\n".join(lines)
 
 
-def chart(snapshot: Snapshot, folder: Path) -> Path | None:
+def plot_rating_chart(snapshot: Snapshot, folder: Path) -> Path | None:
     """Plot ratings by model generation, with bars of one standard error, and return the path of the image.
 
     Returns None if there are no ratings or matplotlib is not installed.
@@ -149,7 +151,7 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
     for config, rankings in sorted(snapshot.rankings.items()):
         rated_models = sorted((r for r in rankings if r["generation"] >= 0), key=lambda r: r["generation"])
         if rated_models:
-            _draw(axes, config, rated_models)
+            _draw_ratings(axes, config, rated_models)
     axes.axhline(400, color="grey", linewidth=1, linestyle="--")
     axes.text(0, 400, " random player (fixed rating)", color="grey", va="bottom")
     axes.set_xlabel("generation")
@@ -166,7 +168,7 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
     return path
 
 
-def _draw(axes: object, config: str, rated_models: list[Json]) -> None:
+def _draw_ratings(axes: object, config: str, rated_models: list[Json]) -> None:
     champions = [r for r in rated_models if r["status"] in ("champion", "former")]
     non_champions = [r for r in rated_models if r not in champions]
     line = axes.errorbar(  # type: ignore[attr-defined]
@@ -200,7 +202,7 @@ class GameRate:
         self._samples: deque[tuple[float, int]] = deque()
 
     def add(self, snapshot: Snapshot) -> None:
-        games = snapshot.counted_games + snapshot.running_job_games
+        games = snapshot.completed_game_count + snapshot.running_job_games
         max_games = max((g for _, g in self._samples), default=0)
         self._samples.append((snapshot.at_s, max(games, max_games)))
         while snapshot.at_s - self._samples[0][0] > RATE_WINDOW_S:
@@ -219,7 +221,7 @@ def render_screen(
 ) -> Group:
     """Render the complete terminal view."""
     parts: list[RenderableType] = [
-        _headline(snapshot, rate, elapsed_s),
+        _headline_panel(snapshot, rate, elapsed_s),
         _nodes_panel(snapshot, pids),
         _running_jobs_panel(snapshot),
     ]
@@ -229,7 +231,7 @@ def render_screen(
     return Group(*parts)
 
 
-def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
+def _headline_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
     status = snapshot.status
     if not status:
         return Panel(Text("waiting for a node to respond", style="yellow"), title="ringrift-cluster")
@@ -242,7 +244,9 @@ def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableTy
     lines.append("queue  ", style="dim")
     lines.append("   ".join(f"{name} {count}" for name, count in queue.items()) or "empty")
     lines.append("\ngames  ", style="dim")
-    lines.append(f"{snapshot.counted_games + snapshot.running_job_games:,}   {rate:.1f} per second   promotions ")
+    lines.append(
+        f"{snapshot.completed_game_count + snapshot.running_job_games:,}   {rate:.1f} per second   promotions "
+    )
     lines.append(str(snapshot.promotions), style="bold magenta")
     lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
     if status.get("stalled"):
@@ -272,7 +276,7 @@ def _running_jobs_panel(snapshot: Snapshot) -> RenderableType:
     for name in ("job", "node", "state", "progress", ""):
         table.add_column(name, no_wrap=True)
     for job in snapshot.jobs:
-        done, total, unit = _progress(job)
+        done, total, unit = _job_progress(job)
         bar = ProgressBar(total=max(total, 1), completed=min(done, total), width=24) if total else Text("")
         table.add_row(job["job"], job["peer"], job["actual"], bar, f"{done:,}/{total:,} {unit}" if total else "")
     if not snapshot.jobs:
@@ -280,7 +284,7 @@ def _running_jobs_panel(snapshot: Snapshot) -> RenderableType:
     return Panel(table, title="running jobs")
 
 
-def _progress(job: Json) -> tuple[int, int, str]:
+def _job_progress(job: Json) -> tuple[int, int, str]:
     for unit, total in job["total"].items():
         return int(job["counts"].get(unit, 0)), int(total), unit
     return 0, 0, ""

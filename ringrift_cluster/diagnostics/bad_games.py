@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 
 from ringrift_cluster.controllers.work_items import numbered_items
-from statemachine.artifacts.removals import training_chain
+from statemachine.artifacts.removals import training_with_preprocessing
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.window import inputs_of
+from statemachine.work.window import all_item_inputs
 
 #: An error that mentions more files than this is assumed to be echoing the command's arguments.
 MAX_LISTED_FILES = 3
@@ -17,7 +17,7 @@ MAX_LISTED_FILES = 3
 _FILE = re.compile(r"games-[0-9]{4,}|[0-9a-f]{64}")
 
 
-def failed_training(state: State, key: str) -> Work | None:
+def latest_failed_training(state: State, key: str) -> Work | None:
     """Return the latest failed training or preprocessing item since the config's last model.
 
     Return None if there is no such item, or if one of its input files has since been removed.
@@ -26,7 +26,7 @@ def failed_training(state: State, key: str) -> Work | None:
     training_items, _ = numbered_items(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
     # The newest training item may be a retry that is still running, so also check its predecessor.
     for training in reversed(training_items[-2:]):
-        chain = training_chain(state, training)
+        chain = training_with_preprocessing(state, training)
         if any(digest not in state.artifacts for digest in chain[-1].reads):
             return None
         if failed := next((item for item in chain if item.status is WorkStatus.FAILED), None):
@@ -34,13 +34,13 @@ def failed_training(state: State, key: str) -> Work | None:
     return None
 
 
-def advice(state: State, failed: Work) -> str:
+def removal_advice(state: State, failed: Work) -> str:
     """Return a message with the suspect game files and the command that removes them, or an empty string."""
     key = failed.spec.config
-    reader = training_chain(state, failed)[-1]
+    reader = training_with_preprocessing(state, failed)[-1]
     games = {
         file.name.partition(".")[0]: state.artifacts[file.digest]
-        for file in inputs_of(state.artifacts, reader)
+        for file in all_item_inputs(state.artifacts, reader)
         if file.name.startswith("games-") and file.digest in state.artifacts
     }
     mentioned = set(_FILE.findall(failed.reason))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.diagnostics.why import Reasons, as_healthy
+from ringrift_cluster.diagnostics.why import SchedulingExplainer, healthy_node_copy
 from ringrift_cluster.protocol.schedule import RankedNode
 from ringrift_cluster.scheduler.node_cache import node_cache_for
-from ringrift_cluster.scheduler.node_selection import NodeOffer, demand_of, is_loaded, rank_node
+from ringrift_cluster.scheduler.node_selection import NodeOffer, build_node_requirements, is_overloaded, rank_node
 from ringrift_cluster.scheduler.training_placement import ReservationDemand, reservation_offer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
@@ -24,21 +24,23 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
     template = stage.template if stage is not None else ""
     lacked = programs_missing_on_nodes(state, template, config)
     is_training = work_type in WHOLE_GPU_TYPES
-    needs = state.needs_of(stage) if stage is not None else Needs(gpus=int(is_training))
+    needs = state.resource_needs(stage) if stage is not None else Needs(gpus=int(is_training))
     nodes = node_cache_for(state)
     nodes.refresh(state, everywhere=True)
-    reasons = Reasons(state)
+    reasons = SchedulingExplainer(state)
 
     def look(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
             return reservation_offer(state, ReservationDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
-        return nodes.for_work.look(state, demand_of(state, work_type, config, needs, template), peer, jobs)
+        return nodes.for_work.look(
+            state, build_node_requirements(state, work_type, config, needs, template), peer, jobs
+        )
 
     ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
         current_offer = look(peer, jobs)
-        offer = current_offer or look(as_healthy(peer), ())
+        offer = current_offer or look(healthy_node_copy(peer), ())
         if offer is None:
             continue
         sort_key = rank_node(state, peer, jobs, offer)
@@ -49,7 +51,7 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
             power=-offer.cost[-1],
             leaves_gpus=bool(gpu_names) and not offer.gpus,
             suits=offer.suits,
-            loaded=is_loaded(peer),
+            loaded=is_overloaded(peer),
             free_slots=-sort_key[1],
             failures=sort_key[2],
             waits_for=len(offer.jobs),

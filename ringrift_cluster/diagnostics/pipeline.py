@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.experiments.branches import settings_conflict
-from ringrift_cluster.controllers.training.promotion import open_tests, untested_candidates
+from ringrift_cluster.controllers.training.promotion import open_gating_matches, untested_candidates
 from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_items import again_at_ms, numbered_items
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import failing_selfplay
-from statemachine.evaluation.elo import target_reached
+from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -18,34 +18,34 @@ from statemachine.tallies import total_games
 from statemachine.work.window import totals_with_shared_games
 
 
-def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
+def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
     """Return the reason why a pipeline stage has no queued work items."""
     if state.cluster.paused:
         return f"the cluster is paused: {state.cluster.pause_reason or 'by an operator'}"
     if not config.enabled:
-        branch, game = state.branches.get(key), state.index.game_of(key)
+        branch, game = state.branches.get(key), state.index.root_config(key)
         return (settings_conflict(state, branch) if branch is not None else "") or f"config/{game} is not enabled"
     if name == "initial":
-        if any(may_be_first(state, key, digest) for digest in queries.candidates(state, key)):
+        if any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
             opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
             return f"the initial model exists and is checked against {opponent} before it is used"
         return _retry_message(state, key, name) or "the leader will queue this stage shortly"
     if name == "evaluation":
-        return _idle_evaluation(state, key)
+        return _explain_idle_evaluation(state, key)
     totals = totals_with_shared_games(state, key)
-    new_games = totals.new_games if totals else 0
+    new_games = totals.untrained_game_count if totals else 0
     if name == "selfplay":
-        if not queries.champion(state, key):
+        if not queries.champion_digest(state, key):
             return "waiting for the first model"
         if (failing := failing_selfplay(state, key)) is not None:
             return failing.sentence(state.now_ms)
-        if target_message := target_reached(state, key):
+        if target_message := target_reached_reason(state, key):
             return target_message
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
-            if failed := bad_games.failed_training(state, key):
-                hint = bad_games.advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
+            if failed := bad_games.latest_failed_training(state, key):
+                hint = bad_games.removal_advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
                 return f"{failed.work} failed (games waiting for training: {new_games}): {hint}"
-            game = state.index.game_of(key)
+            game = state.index.root_config(key)
             hint_command = (
                 f"to raise the limit, run `ringrift-node settings change config/{game} selfplay.ahead_games=N`"
             )
@@ -60,19 +60,23 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
     if new_games < config.training.games_between:
         needed = config.training.games_between - new_games
         return f"waiting for {needed} more game{'s' * (needed != 1)}"
-    if not queries.champion(state, key) and key not in state.index.models:
+    if not queries.champion_digest(state, key) and key not in state.index.models:
         return "waiting for the first model"
     if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
     return _retry_message(state, key, name) or "the leader will queue this stage shortly"
 
 
-def _idle_evaluation(state: State, key: str) -> str:
-    running = open_tests(state, key, GauntletStatus.RUNNING)
+def _explain_idle_evaluation(state: State, key: str) -> str:
+    running = open_gating_matches(state, key, GauntletStatus.RUNNING)
     if running:
         games = total_games(running[0].tally)
         return f"{running[0].spec.gauntlet} has played {games} game{'s' * (games != 1)}; more will be queued shortly"
-    return "candidate models are awaiting evaluation" if queries.candidates(state, key) else "waiting for a candidate"
+    return (
+        "candidate models are awaiting evaluation"
+        if queries.candidate_digests(state, key)
+        else "waiting for a candidate"
+    )
 
 
 def _retry_message(state: State, key: str, name: str) -> str:
@@ -84,6 +88,6 @@ def _retry_message(state: State, key: str, name: str) -> str:
     last = items[-1] if items else None
     if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
         return ""
-    failed = bad_games.failed_training(state, key) if last.status is WorkStatus.FAILED else None
-    hint = bad_games.advice(state, last) if failed is last else ""
+    failed = bad_games.latest_failed_training(state, key) if last.status is WorkStatus.FAILED else None
+    hint = bad_games.removal_advice(state, last) if failed is last else ""
     return f"{last.work} ({last.status}) will be retried after a delay: {hint and hint + ': '}{last.reason[:300]}"

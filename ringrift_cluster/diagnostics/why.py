@@ -15,12 +15,12 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
-from ringrift_cluster.diagnostics.pipeline import idle_stage
-from ringrift_cluster.scheduler.critical_path import Awaited, gating_work_expected
-from ringrift_cluster.scheduler.fair_share import Urgency
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
+from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import node_cache_for
-from ringrift_cluster.scheduler.node_selection import demand_of
-from ringrift_cluster.scheduler.placement import SchedulingPass, plan_pass
+from ringrift_cluster.scheduler.node_selection import build_node_requirements
+from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from statemachine import queries
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Job
@@ -52,7 +52,7 @@ REMEDIES = {
 T = TypeVar("T")
 
 
-class Reasons:
+class SchedulingExplainer:
     """Explains the status of items and nodes in one cluster state.
 
     The scheduling pass is computed on first use and is reused even if the state changes later.
@@ -62,8 +62,8 @@ class Reasons:
         self._state = state
 
     @cached_property
-    def _next(self) -> SchedulingPass:
-        return plan_pass(self._state, everywhere=True)
+    def _next_scheduling_pass(self) -> SchedulingPass:
+        return plan_scheduling_pass(self._state, everywhere=True)
 
     # --- Work items -------------------------------------------------------------------------------------------------
 
@@ -86,11 +86,13 @@ class Reasons:
 
     def stalled(self) -> Why | None:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
-        if self._state.index.live_total or not self._state.index.work_by_status[WorkStatus.PENDING]:
+        if self._state.index.total_live_jobs or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
-        if self._cluster_obstacle() is None and not all(allocation.jobs for allocation in self._next.given.values()):
+        if self._cluster_obstacle() is None and not all(
+            allocation.jobs for allocation in self._next_scheduling_pass.given.values()
+        ):
             return None
-        first_item = queries.pending(self._state, limit=1)[0]
+        first_item = queries.pending_work_items(self._state, limit=1)[0]
         explanation = self.explain_item(first_item)
         return (
             replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}") if explanation.reasons else None
@@ -104,39 +106,39 @@ class Reasons:
         state, spec = self._state, item.spec
         if self._cluster_obstacle() or self._item_obstacle(item):
             return False
-        allocation = self._next.given.get(item.work)
+        allocation = self._next_scheduling_pass.given.get(item.work)
         if allocation is not None and not allocation.jobs:
             # The item is about to start, unless the cluster has been inactive for a long time.
             return any(usage.at_ms > state.now_ms - state.timing.alarm_after_ms for usage in state.usage.values())
-        urgency = self._next.balance.place(item)
-        if gating_work_expected(state) and urgency.first >= Awaited.TRAINING:
+        urgency = self._next_scheduling_pass.balance.place(item)
+        if gating_work_expected(state) and urgency.first >= BlockedResult.TRAINING:
             return True
-        demand = demand_of(state, spec.work_type, spec.config, state.needs_of(spec), spec.template)
+        demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
         allocator = node_cache_for(state).for_work
         capable_nodes = [
             peer for peer in _sample_evenly(list(state.peers.values())) if allocator.look(state, demand, peer, ())
         ]
         urgent_jobs = {
-            peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency(job) < urgency]
+            peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
             for peer in capable_nodes
         }
         return bool(capable_nodes) and not any(
             allocator.look(state, demand, peer, urgent_jobs[peer.peer]) for peer in capable_nodes
         )
 
-    def _urgency(self, job: Job) -> Urgency:
+    def _urgency_at_placement(self, job: Job) -> UrgencyKey:
         """Return the urgency that a job's work item had when it was placed."""
         item = self._state.work[job.work]
-        urgency = self._next.balance.place(item)
+        urgency = self._next_scheduling_pass.balance.place(item)
         # The training job that was waiting for this self-play job may have received enough games since then.
         is_selfplay = item.spec.work_type == "selfplay" and self._state.config(item.spec.config) is not None
-        return urgency._replace(waits=min(urgency.waits, Awaited.TRAINING)) if is_selfplay else urgency
+        return urgency._replace(waits=min(urgency.waits, BlockedResult.TRAINING)) if is_selfplay else urgency
 
     def _explain_pending(self, item: Work) -> Why:
         obstacle = self._cluster_obstacle() or self._item_obstacle(item)
         if obstacle is not None:
             return _build_explanation(item.status, obstacle.detail, [obstacle])
-        allocation = self._next.given.get(item.work)
+        allocation = self._next_scheduling_pass.given.get(item.work)
         if allocation is None:
             return self._explain_unplaced(item)
         node = allocation.peer.peer
@@ -171,10 +173,14 @@ class Reasons:
                 *work_defaults.typo_warnings(state, item.spec),
             ]
             return Obstacle("unclaimed", "; ".join(messages))
-        return obstacle or input_obstacle(item, partial(availability.is_unavailable, state)) or self._exclusive(item)
+        return (
+            obstacle
+            or input_obstacle(item, partial(availability.is_artifact_unavailable, state))
+            or self._exclusivity_obstacle(item)
+        )
 
-    def _exclusive(self, item: Work) -> Obstacle | None:
-        if item.work in self._next.given or self._next.is_runnable(item):
+    def _exclusivity_obstacle(self, item: Work) -> Obstacle | None:
+        if item.work in self._next_scheduling_pass.given or self._next_scheduling_pass.is_runnable(item):
             return None
         spec = item.spec
         scope = f"for {spec.config}" if spec.config else "without a config"
@@ -182,7 +188,7 @@ class Reasons:
 
     def _explain_unplaced(self, item: Work) -> Why:
         """Explain why no node can accept an item that is otherwise ready to run."""
-        state, needs = self._state, self._state.needs_of(item.spec)
+        state, needs = self._state, self._state.resource_needs(item.spec)
         lacked = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
         if not state.peers:
             text = "no node has joined the cluster"
@@ -191,13 +197,13 @@ class Reasons:
         permanent: list[Obstacle] = []
         for peer in _sample_evenly(list(state.peers.values())):
             permanent_obstacle = placement_obstacle(
-                as_healthy(peer), item.spec.work_type, needs, (), state.limits, lacked
+                healthy_node_copy(peer), item.spec.work_type, needs, (), state.limits, lacked
             )
             if permanent_obstacle is None:
-                temporary.append(self._at(peer, item))
+                temporary.append(self._obstacle_on_node(peer, item))
             else:
                 permanent.append(permanent_obstacle)
-        absent = [Obstacle("host_absent", text) for text in _absent_hosts(state, needs)]
+        absent = [Obstacle("host_absent", text) for text in _describe_unreached_hosts(state, needs)]
         if absent or temporary:
             return _build_explanation(item.status, "no node has free capacity for the item", [*absent, *temporary])
         text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
@@ -207,7 +213,7 @@ class Reasons:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
-        obstacle = placement_obstacle(peer, work_type, needs, self._jobs(name), limits, lacked) or Obstacle(
+        obstacle = placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked) or Obstacle(
             "sharing", text
         )
         if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
@@ -219,19 +225,19 @@ class Reasons:
             return _with_remedy(obstacle, "processes outside the cluster are using the node's GPUs")
         return _with_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
 
-    def _at(self, peer: Peer, item: Work) -> Obstacle:
+    def _obstacle_on_node(self, peer: Peer, item: Work) -> Obstacle:
         """Explain why the next scheduling pass does not assign an item to a node."""
         state, spec, name = self._state, item.spec, peer.peer
-        needs = state.needs_of(spec)
+        needs = state.resource_needs(spec)
         allocator = node_cache_for(state).for_work
-        demand = demand_of(state, spec.work_type, spec.config, needs, spec.template)
-        if allocator.look(state, demand, peer, self._jobs(name)) is None:
+        demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
+        if allocator.look(state, demand, peer, self._live_node_jobs(name)) is None:
             return self.explain_capacity(peer, spec.work_type, needs, demand.lacked)
-        assignment = self._given.get(name)
+        assignment = self._next_assignments.get(name)
         if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
             if gating_work_expected(state):
                 return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
-            other_count = len(self._next.given)
+            other_count = len(self._next_scheduling_pass.given)
             return Obstacle(
                 "turn", f"{other_count} other {'item is' if other_count == 1 else 'items are'} scheduled first"
             )
@@ -241,10 +247,10 @@ class Reasons:
         return Obstacle("turn", f"{other_item} is scheduled first and takes the free capacity on {name}")
 
     @cached_property
-    def _given(self) -> dict[str, tuple[str, bool]]:
+    def _next_assignments(self) -> dict[str, tuple[str, bool]]:
         """The first item that the next pass assigns to each node, and whether that item must wait for running jobs."""
         assignments: dict[str, tuple[str, bool]] = {}
-        for work, allocation in self._next.given.items():
+        for work, allocation in self._next_scheduling_pass.given.items():
             assignments.setdefault(allocation.peer.peer, (work, bool(allocation.jobs)))
         return assignments
 
@@ -265,40 +271,43 @@ class Reasons:
         obstacle = obstacle or self._cluster_obstacle()
         if obstacle is not None:
             return _build_explanation(peer.status, obstacle.detail, [obstacle])
-        assignments = self._next.given.items()
+        assignments = self._next_scheduling_pass.given.items()
         starting_item = next(
             (work for work, allocation in assignments if allocation.peer.peer == name and not allocation.jobs), ""
         )
         if starting_item:
             return Why(peer.status, f"{starting_item} is about to start on {name}")
-        count = len(self._jobs(name))
+        count = len(self._live_node_jobs(name))
         activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
-        if name in self._given:
-            text = f"{activity} and is reserved for {self._given[name][0]}, which starts when the running jobs finish"
+        if name in self._next_assignments:
+            text = (
+                f"{activity} and is reserved for {self._next_assignments[name][0]}, "
+                "which starts when the running jobs finish"
+            )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
-        waiting = list(self._waiting())
+        waiting = list(self._waiting_queue_heads())
         if not waiting:
             text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
             idle_reasons = [
-                Obstacle("no_work", f"{key}: {idle_stage(state, key, one, 'selfplay')}") for key, one in configs
+                Obstacle("no_work", f"{key}: {explain_idle_stage(state, key, one, 'selfplay')}") for key, one in configs
             ]
             text += "" if idle_reasons else "; run `ringrift-node pipeline` to see the next step of each config"
             return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
         obstacles = []
         for item in waiting:
-            obstacle = self._item_obstacle(item) or self._at(peer, item)
+            obstacle = self._item_obstacle(item) or self._obstacle_on_node(peer, item)
             obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
         return _build_explanation(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
 
-    def _waiting(self) -> Iterator[Work]:
+    def _waiting_queue_heads(self) -> Iterator[Work]:
         """Yield one item from each queue: the first that is waiting only for a node, or otherwise the queue's head."""
         work = self._state.work
         for _, _, group in _sample_evenly([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
             items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
             yield next((item for item in items if self._item_obstacle(item) is None), items[0])
 
-    def _jobs(self, node: str) -> list[Job]:
+    def _live_node_jobs(self, node: str) -> list[Job]:
         return [self._state.jobs[job] for job in self._state.index.live_jobs_of(node)]
 
 
@@ -329,7 +338,7 @@ def _sample_evenly(values: Sequence[T]) -> Iterable[T]:
     return islice(values, 0, None, -(-len(values) // MAX_SAMPLE_SIZE) or 1)
 
 
-def as_healthy(peer: Peer) -> Peer:
+def healthy_node_copy(peer: Peer) -> Peer:
     """Return a copy of a node as if it were healthy and no other process used its GPUs or disk."""
     gpus = tuple(replace(gpu, fault="", foreign_bytes=0) for gpu in peer.facts.gpus)
     facts = replace(peer.facts, not_ready="", gpus=gpus, disk_free_bytes=peer.facts.disk_bytes)
@@ -337,7 +346,7 @@ def as_healthy(peer: Peer) -> Peer:
     return replace(healthy, facts=facts)
 
 
-def _absent_hosts(state: State, needs: Needs) -> list[str]:
+def _describe_unreached_hosts(state: State, needs: Needs) -> list[str]:
     """Describe each SSH host that could run an item but that its gateway has never reached."""
     return [
         f"gateway {setting.gateway} has never reached SSH host {name} (see the gateway's node log)"

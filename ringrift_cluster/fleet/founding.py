@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringrift_cluster.config.members import DEFAULT_PORT, SettingsError, is_loopback, join_address, parse_cluster
+from ringrift_cluster.config.members import DEFAULT_PORT, SettingsError, format_host_port, is_loopback, parse_voter_list
 
 
 def founding_voters(hosts: Mapping[str, str], listed: tuple[str, ...], settings: Mapping[str, Any]) -> tuple[str, ...]:
@@ -16,8 +16,8 @@ def founding_voters(hosts: Mapping[str, str], listed: tuple[str, ...], settings:
     """
     port = settings.get("port", DEFAULT_PORT)
     raft_port = settings.get("raft_port", port + 1)
-    entries = listed or tuple(f"{name}={join_address(host, port)}/{raft_port}" for name, host in hosts.items())
-    members = parse_cluster(entries)
+    entries = listed or tuple(f"{name}={format_host_port(host, port)}/{raft_port}" for name, host in hosts.items())
+    members = parse_voter_list(entries)
     if mismatched := sorted(hosts.keys() ^ {member.id for member in members}):
         raise SettingsError(f"{mismatched[0]} must be listed both as a machine argument and as a voter in --cluster.")
     local = [member.id for member in members if is_loopback(member.host)]

@@ -131,12 +131,12 @@ MAX_BYTES = 4 * 1024 * 1024
 _BRACKETS = re.compile(r"(?<=: )[ ]*(\[[0-9A-Fa-f:.]+\](?::\d+)?)(?=[ ]*(?:#.*)?$)", re.MULTILINE)
 
 
-class BadHosts(ValueError):  # noqa: N818 - named after the outcome
+class InvalidHostsFile(ValueError):  # noqa: N818 - named after the outcome
     """A hosts file cannot be imported. Each line of the message describes one problem and its location."""
 
 
 @dataclass(frozen=True)
-class Hosts:
+class ParsedHostsFile:
     """The parsed content of a hosts file."""
 
     machines: dict[str, Machine]
@@ -150,7 +150,7 @@ class Hosts:
     unreadable: dict[str, str] = field(default_factory=dict)
 
 
-class _Mapping(dict[str, Any]):
+class _MappingWithLines(dict[str, Any]):
     """A YAML mapping that records the line numbers (starting at 1) of its first line and of each key."""
 
     def __init__(self, line: int) -> None:
@@ -160,17 +160,17 @@ class _Mapping(dict[str, Any]):
 
 
 @dataclass(frozen=True)
-class _Tagged:
+class _TaggedValue:
     """A YAML value with a custom tag, such as `!vault`, that only another tool can read."""
 
     tag: str
 
 
-class _Unreadable(ValueError):  # noqa: N818 - named after the outcome
+class _UnsupportedTagError(ValueError):
     """A host has a value with a custom YAML tag."""
 
 
-class _Loader(yaml.SafeLoader):  # type: ignore[misc]
+class _StrictYamlLoader(yaml.SafeLoader):  # type: ignore[misc]
     """A YAML loader that reads every scalar as text and rejects conflicting duplicate keys."""
 
     # Keep the resolver for the merge key `<<`, so that a host can inherit the fields of another host.
@@ -180,7 +180,7 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
         # Ignore type tags such as !!int, because each field's parser converts the text.
         return node.value
 
-    def construct_mapping(self, node: Any, deep: bool = False) -> _Mapping:
+    def construct_mapping(self, node: Any, deep: bool = False) -> _MappingWithLines:
         seen: dict[str, tuple[Any, int]] = {}
         for key, value in node.value:
             line = key.start_mark.line + 1
@@ -191,8 +191,10 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
                 and key.tag != "tag:yaml.org,2002:merge"
                 and not _are_equal_scalars(first[0], value)
             ):
-                raise BadHosts(f"duplicate key {name!r} on lines {first[1]} and {line}; rename or remove one of them")
-        mapping = _Mapping(node.start_mark.line + 1)
+                raise InvalidHostsFile(
+                    f"duplicate key {name!r} on lines {first[1]} and {line}; rename or remove one of them"
+                )
+        mapping = _MappingWithLines(node.start_mark.line + 1)
         self.flatten_mapping(node)
         for key, value in node.value:
             name = str(self.construct_object(key, deep=True)).strip()
@@ -200,56 +202,58 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
         return mapping
 
 
-def _construct_text(loader: _Loader, node: Any) -> Any:
+def _construct_text(loader: _StrictYamlLoader, node: Any) -> Any:
     return loader.construct_scalar(node)
 
 
 for _tag in ("str", "int", "float", "bool", "null", "timestamp"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _construct_text)
-_Loader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.construct_mapping(node))
-_Loader.add_constructor(None, lambda loader, node: _Tagged(node.tag))
+    _StrictYamlLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", _construct_text)
+_StrictYamlLoader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.construct_mapping(node))
+_StrictYamlLoader.add_constructor(None, lambda loader, node: _TaggedValue(node.tag))
 
 
 def _are_equal_scalars(first: Any, second: Any) -> bool:
     return isinstance(first, yaml.ScalarNode) and isinstance(second, yaml.ScalarNode) and first.value == second.value
 
 
-def read(data: bytes, source: str) -> Hosts:
+def read(data: bytes, source: str) -> ParsedHostsFile:
     """Parse a hosts file whose name is `source`. Raises BadHosts or text_files.BadText."""
     if len(data) > MAX_BYTES:
-        raise BadHosts(f"the file has {len(data)} bytes, but the limit for a hosts file is {MAX_BYTES}")
-    text = _normalize_whitespace(text_files.decode(data))
+        raise InvalidHostsFile(f"the file has {len(data)} bytes, but the limit for a hosts file is {MAX_BYTES}")
+    text = _normalize_whitespace(text_files.decode_text(data))
     if text.startswith("$ANSIBLE_VAULT"):
-        raise BadHosts("the file is encrypted; import the output of `ansible-vault view` instead")
-    document = _parse(_BRACKETS.sub(r"'\1'", text))
-    document = _normalize_keys(document) if isinstance(document, _Mapping) else {}
+        raise InvalidHostsFile("the file is encrypted; import the output of `ansible-vault view` instead")
+    document = _parse_yaml(_BRACKETS.sub(r"'\1'", text))
+    document = _normalize_keys(document) if isinstance(document, _MappingWithLines) else {}
     hosts = document.get("hosts")
-    if not isinstance(hosts, _Mapping) or not hosts:
-        raise BadHosts("no hosts found; list each host name under a top-level `hosts:` key, with its fields below it")
+    if not isinstance(hosts, _MappingWithLines) or not hosts:
+        raise InvalidHostsFile(
+            "no hosts found; list each host name under a top-level `hosts:` key, with its fields below it"
+        )
     reader = _HostReader(source)
     for name, fields in hosts.items():
         reader.take(name, fields, hosts.lines[name])
     if reader.problems:
-        raise BadHosts("\n".join(reader.problems))
+        raise InvalidHostsFile("\n".join(reader.problems))
     sections = Counter(str(name) for name in document if name != "hosts")
     ignored = {name: (count, IGNORED.get(name, "unknown field")) for name, count in (reader.ignored + sections).items()}
     remarks = [*reader.remarks, *reader.unknown_value_warnings()]
-    return Hosts(reader.machines, dict(reader.understood), ignored, remarks, reader.unreadable)
+    return ParsedHostsFile(reader.machines, dict(reader.understood), ignored, remarks, reader.unreadable)
 
 
-def _parse(text: str) -> Any:
+def _parse_yaml(text: str) -> Any:
     try:
-        return yaml.load(text, _Loader)  # noqa: S506 - _Loader derives from SafeLoader
+        return yaml.load(text, _StrictYamlLoader)  # noqa: S506 - _Loader derives from SafeLoader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         if mark and text.split("\n")[mark.line].startswith("```"):
-            raise BadHosts(
+            raise InvalidHostsFile(
                 f"line {mark.line + 1} is a Markdown code fence, which is not valid YAML; remove it"
             ) from None
         where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
-        raise BadHosts(f"{where}{error.problem or error.context}") from None
+        raise InvalidHostsFile(f"{where}{error.problem or error.context}") from None
     except (yaml.YAMLError, RecursionError) as error:
-        raise BadHosts(f"invalid YAML: {error}") from None
+        raise InvalidHostsFile(f"invalid YAML: {error}") from None
 
 
 def _normalize_whitespace(text: str) -> str:
@@ -258,7 +262,9 @@ def _normalize_whitespace(text: str) -> str:
     indents = [line[: len(line) - len(line.lstrip(" \t"))] for line in lines if line.strip() and line.strip()[0] != "#"]
     if any("\t" in indent for indent in indents) and any(" " in indent for indent in indents):
         number = next(n for n, line in enumerate(lines, 1) if "\t" in line[: len(line) - len(line.lstrip(" \t"))])
-        raise BadHosts(f"line {number} is indented with a tab, but other lines use spaces; indent with spaces only")
+        raise InvalidHostsFile(
+            f"line {number} is indented with a tab, but other lines use spaces; indent with spaces only"
+        )
     converted = []
     for line in lines:
         rest = line.lstrip("\t")
@@ -266,13 +272,15 @@ def _normalize_whitespace(text: str) -> str:
     return "\n".join(converted)
 
 
-def _normalize_keys(mapping: _Mapping) -> _Mapping:
+def _normalize_keys(mapping: _MappingWithLines) -> _MappingWithLines:
     """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises BadHosts."""
-    normalized = _Mapping(mapping.line)
+    normalized = _MappingWithLines(mapping.line)
     for key, value in mapping.items():
         name, line = inventory.normalize_keyword(key), mapping.lines[key]
         if name in normalized and normalized[name] != value:
-            raise BadHosts(f"duplicate key {name!r} on lines {normalized.lines[name]} and {line}; remove one of them")
+            raise InvalidHostsFile(
+                f"duplicate key {name!r} on lines {normalized.lines[name]} and {line}; remove one of them"
+            )
         normalized[name], normalized.lines[name] = value, line
     return normalized
 
@@ -296,8 +304,8 @@ class _HostReader:
         raw_name = name.strip()
         node_id = re.sub(r"\s+", "-", raw_name)
         if isinstance(fields, str) and fields.strip().lower() in _EMPTY:
-            fields = _Mapping(line)
-        if not isinstance(fields, _Mapping | _Tagged):
+            fields = _MappingWithLines(line)
+        if not isinstance(fields, _MappingWithLines | _TaggedValue):
             self.problems.append(f"line {line}: host {raw_name!r} has no fields; add `ssh_host: ...` below it")
         elif not NODE_ID.match(node_id):
             self.problems.append(f"line {line}: invalid node name {raw_name!r}; use only letters, digits and ._:@/+-")
@@ -310,8 +318,8 @@ class _HostReader:
                 self.remarks.append(f"{raw_name!r} is renamed to {node_id}")
             self._line = line
             try:
-                self.machines[node_id] = self._machine(node_id, fields)
-            except _Unreadable as error:
+                self.machines[node_id] = self._build_machine(node_id, fields)
+            except _UnsupportedTagError as error:
                 self.unreadable[node_id] = f"line {self._line}: host {node_id} was not imported: {error}"
             except ValueError as error:
                 self.problems.append(f"line {self._line}: host {node_id}: {error}")
@@ -324,10 +332,10 @@ class _HostReader:
             for (key, word), lines in self._unknown.items()
         ]
 
-    def _machine(self, name: str, fields: _Mapping | _Tagged) -> Machine:
+    def _build_machine(self, name: str, fields: _MappingWithLines | _TaggedValue) -> Machine:
         """Convert a host's fields to a machine. Raises ValueError, with `_line` set to the offending line."""
-        if isinstance(fields, _Tagged):
-            raise _Unreadable(_tagged_value_message("the entry", fields))
+        if isinstance(fields, _TaggedValue):
+            raise _UnsupportedTagError(_tagged_value_message("the entry", fields))
         fields = _normalize_keys(fields)
         attributes: dict[str, Any] = {"source": self.source}
         for key, value in fields.items():
@@ -337,41 +345,41 @@ class _HostReader:
             ):
                 self.ignored[key] += 1
                 continue
-            if isinstance(value, _Tagged):
-                raise _Unreadable(_tagged_value_message(key, value))
+            if isinstance(value, _TaggedValue):
+                raise _UnsupportedTagError(_tagged_value_message(key, value))
             if not isinstance(value, str):
                 raise ValueError(f"{key} must be a single value, not a list or a mapping; put the value in quotes")
-            text = _text(value)
+            text = _parse_text(value)
             if not text:
                 continue
             self.understood[key] += 1
             if key in TEXT_FIELDS:
                 attributes[TEXT_FIELDS[key]] = text
-                self._check_word(key, text)
+                self._check_keyword(key, text)
             elif key in NUMBER_FIELDS:
-                attributes[NUMBER_FIELDS[key]] = _number(key, text)
+                attributes[NUMBER_FIELDS[key]] = _parse_integer(key, text)
             elif key in PROVIDERS:
                 attributes |= {"provider": PROVIDERS[key], "provider_id": text}
             elif key == PRICE_FIELD:
-                attributes["cents"] = _cents(text)
+                attributes["cents"] = _parse_price_cents(text)
             elif key == "p2p_enabled":
-                attributes["takes_part"] = _flag(key, text)
+                attributes["takes_part"] = _parse_boolean(key, text)
             elif key == "tailscale_ip":
                 attributes["other_address"] = text
         self._line = fields.lines.get("ssh_host", fields.line)
-        attributes |= self._login(name, fields, attributes)
+        attributes |= self._parse_ssh_login(name, fields, attributes)
         return Machine(**attributes)
 
-    def _check_word(self, key: str, text: str) -> None:
+    def _check_keyword(self, key: str, text: str) -> None:
         valid_words = {"role": ROLES, "status": inventory.READY_STATUSES | INACTIVE_STATUSES}.get(key)
         if valid_words is not None and inventory.normalize_keyword(text) not in valid_words:
             self._unknown.setdefault((key, text), []).append(self._line)
 
-    def _login(self, name: str, fields: Mapping[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
+    def _parse_ssh_login(self, name: str, fields: Mapping[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
         """Return the SSH login fields. `ssh_host` may also be user@address:port or a complete `ssh` command."""
-        ssh_host = _text(fields.get("ssh_host", ""))
-        port = _text(fields.get("ssh_port", ""))
-        port_number = _number("ssh_port", port) if port else PORT
+        ssh_host = _parse_text(fields.get("ssh_host", ""))
+        port = _parse_text(fields.get("ssh_port", ""))
+        port_number = _parse_integer("ssh_port", port) if port else PORT
         other_address = attributes.pop("other_address", "")
         if not ssh_host and not other_address:
             self.remarks.append(f"{name} has no ssh_host, so no node can be installed on it")
@@ -394,16 +402,16 @@ class _HostReader:
         return {"address": login.address, "port": login.port, **({"jump": login.jump} if login.jump else {})}
 
 
-def _tagged_value_message(subject: str, value: _Tagged) -> str:
+def _tagged_value_message(subject: str, value: _TaggedValue) -> str:
     return f"{subject} has the tag {value.tag}, which only another tool can read; write the plain value or remove it"
 
 
-def _text(value: str) -> str:
+def _parse_text(value: str) -> str:
     text = " ".join(value.split()).strip(_QUOTES)
     return "" if text.lower() in _EMPTY else text
 
 
-def _number(name: str, text: str) -> int:
+def _parse_integer(name: str, text: str) -> int:
     fraction = r"\d+" if name.endswith("_gb") else "0+"  # Sizes may be fractional; 15.6 GB is truncated to 15.
     match = re.fullmatch(rf"(\d+)(?:\.{fraction})?\s*(?:gi?b)?", text, re.IGNORECASE)
     if match is None:
@@ -411,9 +419,9 @@ def _number(name: str, text: str) -> int:
     return int(match[1])
 
 
-def _cents(text: str) -> int:
+def _parse_price_cents(text: str) -> int:
     try:
-        price = numbers.value(text.strip("$\u20ac "))
+        price = numbers.parse_finite_number(text.strip("$\u20ac "))
     except ValueError as error:
         raise ValueError(f"{PRICE_FIELD} {text!r} {error}") from None
     if price < 0:
@@ -421,7 +429,7 @@ def _cents(text: str) -> int:
     return math.ceil(round(price * 100, 6))
 
 
-def _flag(name: str, text: str) -> bool:
+def _parse_boolean(name: str, text: str) -> bool:
     if text.lower() not in _YES | _NO:
         raise ValueError(f"invalid {name} {text!r}; expected true or false")
     return text.lower() in _YES

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from ringrift_cluster.config.members import parse_member
-from ringrift_cluster.fleet.ssh import PROGRESS_INTERVAL_S, Access, MachineFailed, NoPython, Shell
+from ringrift_cluster.fleet.ssh import PROGRESS_INTERVAL_S, MachineFailed, PythonNotFound, Shell, SshAccessOptions
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
 
@@ -47,7 +47,7 @@ class InstallSpec:
 
 
 @dataclass(frozen=True)
-class Installed:
+class InstallResult:
     """The result of installing a node."""
 
     name: str
@@ -66,12 +66,12 @@ async def install(
     name: str,
     machine: Machine,
     order: InstallSpec,
-    access: Access,
+    access: SshAccessOptions,
     join_token: Callable[[], Awaitable[str]],
     tell: Callable[[str], None] = lambda sentence: None,
     *,
     start: bool = True,
-) -> Installed:
+) -> InstallResult:
     """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
     `join_token` is called if a follower needs a token, and may return an empty string. `tell` receives progress
@@ -84,10 +84,10 @@ async def install(
         host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
         try:
             host_info = await shell.ask("look", host=host, ports=ports)
-        except NoPython:
+        except PythonNotFound:
             if access.python:
                 raise
-            await shell.provide_python()
+            await shell.install_private_python()
             host_info = await shell.ask("look", host=host, ports=ports)
         files = dict(order.files)
         if conflict := install_obstacle(host_info, order):
@@ -112,7 +112,7 @@ async def install(
     finally:
         await shell.close()
     seconds = time.monotonic() - started_at
-    return Installed(
+    return InstallResult(
         name, wheel.release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key
     )
 

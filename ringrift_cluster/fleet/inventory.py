@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.config.members import DEFAULT_PORT, join_address
+from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
 from statemachine.feature_levels import as_known_at
 from statemachine.nodes import rentals
@@ -38,23 +38,25 @@ def is_coordinator(machine: Machine) -> bool:
     return normalize_keyword(machine.role) == "coordinator"
 
 
-def cluster_entry(node: str, url: str, raft: str) -> str:
+def format_voter_entry(node: str, url: str, raft: str) -> str:
     """Format a voter as a `--cluster` entry, given its HTTP URL and its Raft address."""
     url_parts = urlsplit(url)
-    return f"{node}={join_address(url_parts.hostname or '', url_parts.port or DEFAULT_PORT)}/{raft.rpartition(':')[2]}"
+    return (
+        f"{node}={format_host_port(url_parts.hostname or '', url_parts.port or DEFAULT_PORT)}/{raft.rpartition(':')[2]}"
+    )
 
 
-def cluster_entries(voters: Voters) -> tuple[str, ...]:
+def format_voter_entries(voters: Voters) -> tuple[str, ...]:
     """Return the `--cluster` entries of all voters."""
-    return tuple(cluster_entry(voter.node, voter.url, voter.raft) for voter in voters.voters)
+    return tuple(format_voter_entry(voter.node, voter.url, voter.raft) for voter in voters.voters)
 
 
-def known_at(machine: Machine, level: int) -> Machine:
+def restrict_to_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
     return msgspec.convert(as_known_at(machine, level), Machine, from_attributes=True)
 
 
-def difference(
+def inventory_changes(
     inventory: Mapping[str, MachineView], imported: Mapping[str, Machine], source: str
 ) -> list[ChangedMachine]:
     """Return the changes that make the inventory match the machines of a hosts file.
@@ -90,7 +92,7 @@ def _changed_fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
     }
 
 
-def is_expected(machine: Machine) -> bool:
+def should_run_node(machine: Machine) -> bool:
     """Check whether a machine is expected to run a node."""
     return machine.takes_part and is_ready(machine)
 
@@ -110,13 +112,13 @@ def fleet(state: State) -> Fleet:
                 machine=machine,
                 version=setting.version,
                 node_id=peer.peer if peer else "",
-                state=_state_of(machine, peer),
+                state=_machine_state(machine, peer),
                 release=peer.facts.release if peer else "",
                 votes=(peer.peer if peer else name) in voters,
             )
         )
     matched_nodes = {peer.peer for peer in nodes_by_machine.values()}
-    return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.unknown(state.rentals, machines))
+    return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.untracked_machines(state.rentals, machines))
 
 
 def _match_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
@@ -136,13 +138,13 @@ def _match_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> 
                 yield name, next(iter(candidates.values()))
 
 
-def _state_of(machine: Machine, peer: Peer | None) -> str:
+def _machine_state(machine: Machine, peer: Peer | None) -> str:
     if peer is None and machine.rented is not None:
         return "being given back" if machine.rented.ending else "being rented"
     if peer is None:
-        return "no node" if is_expected(machine) else "not expected"
+        return "no node" if should_run_node(machine) else "not expected"
     if peer.left or peer.status is not PeerStatus.ALIVE:
         return f"left: {peer.left}" if peer.left else str(peer.status)
-    if not is_expected(machine):
+    if not should_run_node(machine):
         return "up, not expected"
     return "up, drained" if peer.draining else "up"

@@ -29,7 +29,7 @@ from executors.machine.torch_builds import (
     choose_build,
     query_driver,
 )
-from ringrift_cluster.fleet.node_service import ServiceFailed, report_progress, require_space, run, run_long
+from ringrift_cluster.fleet.node_service import ServiceFailed, report_progress, require_space, run, run_streaming_output
 
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
@@ -73,7 +73,7 @@ class VirtualEnvironment:
         pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
         version = pinned_torch[1] if pinned_torch else TORCH_VERSION
         needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
-        build = self.select_build() if needs_torch else None
+        build = self.select_torch_build() if needs_torch else None
         lacks_torch = needs_torch and not self._has_torch(version, build)
         if lacks_torch or record != requirements:
             torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
@@ -90,7 +90,7 @@ class VirtualEnvironment:
         if build is not None:
             self.check_torch(build)
 
-    def select_build(self) -> TorchBuild | None:
+    def select_torch_build(self) -> TorchBuild | None:
         """Return the torch build for this machine, or None if the GPU driver does not respond."""
         try:
             return choose_build(*query_driver(self._visible_gpus))
@@ -164,7 +164,7 @@ class VirtualEnvironment:
 
     def _pip_install(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
-        run_long(*pip, "install", "--progress-bar", "off", *arguments, report=self._report)
+        run_streaming_output(*pip, "install", "--progress-bar", "off", *arguments, report=self._report)
 
 
 def _main(arguments: list[str]) -> None:
@@ -176,10 +176,10 @@ def _main(arguments: list[str]) -> None:
         case ["install", wheel, *extras]:
             environment.install(Path(wheel), ",".join(extras))
         case ["gpu-torch"]:
-            if (build := environment.select_build()) and build is not CPU_BUILD:
+            if (build := environment.select_torch_build()) and build is not CPU_BUILD:
                 environment.install_torch(build)
         case ["check-torch"]:
-            if build := environment.select_build():
+            if build := environment.select_torch_build():
                 environment.check_torch(build)
         case _:
             sys.exit(__doc__)

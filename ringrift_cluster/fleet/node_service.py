@@ -86,11 +86,11 @@ def run(*command: str, env: Mapping[str, str] | None = None) -> str:
     )
     text = result.stdout.decode("utf-8", "replace").strip()
     if result.returncode:
-        raise _failed(command, result.returncode, text.splitlines()[-3:])
+        raise _command_error(command, result.returncode, text.splitlines()[-3:])
     return text
 
 
-def _failed(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
+def _command_error(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
     return ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {code}: {' | '.join(last_lines)}")
 
 
@@ -100,7 +100,7 @@ def report_progress(message: str) -> None:
     sys.stdout.flush()
 
 
-def run_long(*command: str, report: Callable[[str], None] = report_progress) -> None:
+def run_streaming_output(*command: str, report: Callable[[str], None] = report_progress) -> None:
     """Run a slow command and forward its output to `report`. Raises ServiceFailed with the last lines if it fails."""
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
@@ -116,7 +116,7 @@ def run_long(*command: str, report: Callable[[str], None] = report_progress) -> 
             process.kill()
             raise
     if process.returncode:
-        raise _failed(command, process.returncode, last_lines)
+        raise _command_error(command, process.returncode, last_lines)
 
 
 def node_folder(root: str, name: str) -> Path:
@@ -168,7 +168,7 @@ def handle_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> 
     sys.stdout.write(f"\n{RESPONSE_PREFIX}{json.dumps(response)}\n")
 
 
-def _loginctl(*arguments: str) -> str:
+def _query_loginctl(*arguments: str) -> str:
     """Return the value of a `loginctl` property, or an empty string if the query fails."""
     try:
         return run("loginctl", *arguments).partition("=")[2]
@@ -176,7 +176,7 @@ def _loginctl(*arguments: str) -> str:
         return ""
 
 
-class Service:
+class NodeService:
     """The service that keeps a node running: system-wide systemd, per-user systemd, or the `keep` script."""
 
     def __init__(self, folder: Path, name: str) -> None:
@@ -200,7 +200,7 @@ class Service:
             return "process"
         return "user"
 
-    def check_logout(self) -> None:
+    def ensure_survives_logout(self) -> None:
         """Ensure that the node keeps running after its user logs out. Raises ServiceFailed if it would not."""
         if self.kind == "system" or not SYSTEMD_RUNTIME_DIR.is_dir():
             return
@@ -210,14 +210,14 @@ class Service:
         except KeyError:
             user = uid
         if self.kind == "user":
-            if _loginctl("show-user", uid, "-p", "Linger") != "yes":
+            if _query_loginctl("show-user", uid, "-p", "Linger") != "yes":
                 subprocess.run(["loginctl", "enable-linger", uid], check=False, capture_output=True)
-            if _loginctl("show-user", uid, "-p", "Linger") != "yes":
+            if _query_loginctl("show-user", uid, "-p", "Linger") != "yes":
                 raise ServiceFailed(
                     f"the node would stop when {user} logs out; run this on the machine and then try again: "
                     f"sudo loginctl enable-linger {shlex.quote(user)}"
                 )
-        elif _loginctl("show-user", "-p", "KillUserProcesses") == "yes":
+        elif _query_loginctl("show-user", "-p", "KillUserProcesses") == "yes":
             raise ServiceFailed(
                 f"the machine kills the processes of {user} at logout (KillUserProcesses), and that user's systemd "
                 "instance does not respond; install the node as root"
@@ -264,15 +264,15 @@ class Service:
     def _stop_script_node(self) -> None:
         """Stop the node that the `keep` script started."""
         # Kill the script first, because it would restart the node.
-        if keeper := self._process("keep.pid"):
+        if keeper := self._read_live_pid("keep.pid"):
             os.kill(keeper, signal.SIGKILL)
-        pid = self._process("node.pid")
+        pid = self._read_live_pid("node.pid")
         if not pid:
             return
         report_progress("waiting for the node to stop")
         os.kill(pid, signal.SIGTERM)
         deadline = time.monotonic() + STOP_TIMEOUT_S
-        while self._process("node.pid") == pid:
+        while self._read_live_pid("node.pid") == pid:
             if time.monotonic() > deadline:
                 raise ServiceFailed(f"the node (process {pid}) did not stop within {STOP_TIMEOUT_S:g} s")
             # The node is not a child of this process, so its exit can only be detected by polling.
@@ -280,7 +280,7 @@ class Service:
 
     def is_migrating_to_systemd(self) -> bool:
         """Check whether the `keep` script started the node, but systemd will manage it after the next restart."""
-        return self.kind != "process" and self._process("node.pid") > 0
+        return self.kind != "process" and self._read_live_pid("node.pid") > 0
 
     def pid(self) -> int:
         """Return the node's process ID, or 0 if the node is not running."""
@@ -288,7 +288,7 @@ class Service:
             pid := int(run(*self._systemctl, "show", "--property=MainPID", "--value", self.unit) or 0)
         ):
             return pid
-        return self._process("node.pid")
+        return self._read_live_pid("node.pid")
 
     def journal(self) -> list[str]:
         """Return the last lines of the node log, or an empty list if the log is missing or unreadable."""
@@ -315,7 +315,7 @@ class Service:
         subprocess.run([*self._systemctl, "start", "--no-block", self.unit], check=False, capture_output=True)
         return result.stdout.decode("utf-8", "replace").splitlines()
 
-    def _process(self, file: str) -> int:
+    def _read_live_pid(self, file: str) -> int:
         """Return the process ID in a PID file, or 0 if that process has exited."""
         try:
             pid = int((self.folder / file).read_text())

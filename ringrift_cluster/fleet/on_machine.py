@@ -38,7 +38,7 @@ from typing import Any, BinaryIO
 
 from ringrift_cluster.fleet.libraries import VirtualEnvironment
 from ringrift_cluster.fleet.node_service import (
-    Service,
+    NodeService,
     ServiceFailed,
     handle_request,
     installation_lock,
@@ -53,10 +53,10 @@ DEFAULT_PORT = 8770
 POLL_INTERVAL_S = 0.2
 
 
-def toml(value: object) -> str:
+def format_toml_value(value: object) -> str:
     """Format a setting's value as TOML. Raises ValueError if TOML cannot represent the value."""
     if isinstance(value, list):
-        return f"[{', '.join(map(toml, value))}]"
+        return f"[{', '.join(map(format_toml_value, value))}]"
     if not isinstance(value, str | bool | int | float):
         raise ValueError(f"invalid setting value {json.dumps(value)}; expected a string, number, boolean or list")
     # JSON strings, numbers and booleans are also valid TOML, except for surrogate pair escapes.
@@ -103,7 +103,7 @@ class Installation:
         self.proven = self.folder / "proven"
         #: This marker file exists while the node must be restarted to apply new settings.
         self.unapplied = self.folder / "unapplied"
-        self.service = Service(self.folder, name)
+        self.service = NodeService(self.folder, name)
 
     def release(self) -> str:
         """Return the ID of the running release, or else of the release that starts next, or an empty string."""
@@ -115,13 +115,13 @@ class Installation:
             python = Path()
         # The executable is releases/ID/bin/python, except while the start script is still running.
         release = python.parent.parent
-        return release.name if release.parent == self._releases() else self.current.resolve().name
+        return release.name if release.parent == self._releases_directory() else self.current.resolve().name
 
-    def _releases(self) -> Path:
+    def _releases_directory(self) -> Path:
         """Return the releases directory with symbolic links resolved, as it appears in a node's command line."""
         return (self.folder / "releases").resolve()
 
-    def _set_link(self, link: Path, release: str) -> None:
+    def _set_release_symlink(self, link: Path, release: str) -> None:
         new = link.with_name(f"{link.name}.new")
         new.unlink(missing_ok=True)
         new.symlink_to(f"releases/{release}")
@@ -147,7 +147,7 @@ class Installation:
 
     def _ca_digest(self) -> str:
         """Return the SHA-256 digest of the node's CA certificate, which identifies its cluster, or an empty string."""
-        settings = self._settings() if (self.folder / "node.toml").exists() else {}
+        settings = self._read_settings() if (self.folder / "node.toml").exists() else {}
         try:
             return hashlib.sha256(Path(settings["tls_ca"]).read_bytes()).hexdigest()
         except (KeyError, OSError):
@@ -165,13 +165,13 @@ class Installation:
                 f"no node is installed in {self.folder}; if the node is in another directory, specify it with --dir; "
                 f"otherwise run `ringrift-node fleet install {self.name}`"
             )
-        self.service.check_logout()
+        self.service.ensure_survives_logout()
         with installation_lock(self.folder):
             if settings is not None and self._write_settings(files, settings):
                 self.unapplied.touch()
             self._write_release(files[wheel], wheel, release, extras)
             self.service.install()
-            self._delete_old(release)
+            self._delete_old_releases(release)
             if self.service.is_migrating_to_systemd():
                 self.unapplied.touch()
         return {"changed": self.unapplied.exists()}
@@ -186,7 +186,7 @@ class Installation:
             raise ServiceFailed(f"release {release} is not installed in {self.folder}")
         is_working = not self.current.is_symlink() or self._ask("ready") is not None
         rollback_release = self.release() if is_working or not self.proven.is_symlink() else self.proven.resolve().name
-        self._set_link(self.current, release)
+        self._set_release_symlink(self.current, release)
         if restart:
             self.service.restart()
             self.unapplied.unlink(missing_ok=True)
@@ -199,19 +199,19 @@ class Installation:
         `changed` is true if the node must be restarted to apply its settings.
         """
         deadline = time.monotonic() + within_s
-        status = first_status = self._readiness()
+        status = first_status = self._probe_readiness()
         while not status["ready"] and status["pid"] == first_status["pid"] > 0 and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
-            status = self._readiness()
+            status = self._probe_readiness()
         return status
 
-    def _readiness(self) -> dict[str, Any]:
+    def _probe_readiness(self) -> dict[str, Any]:
         response, pid, release = self._ask("ready"), self.service.pid(), self.release()
         is_responding = response is not None and pid > 0
-        response = response or {"reason": f"no response from {self._url()}"}
+        response = response or {"reason": f"no response from {self._node_url()}"}
         ready = is_responding and bool(response.get("ready"))
         if ready and self.proven.resolve().name != release:
-            self._set_link(self.proven, release)
+            self._set_release_symlink(self.proven, release)
         return {
             "ready": ready,
             "reason": response.get("reason", ""),
@@ -221,7 +221,7 @@ class Installation:
             "changed": self.unapplied.exists(),
         }
 
-    def _settings(self) -> dict[str, Any]:
+    def _read_settings(self) -> dict[str, Any]:
         """Read the node configuration file. Raises ServiceFailed if it is invalid."""
         path = self.folder / "node.toml"
         text = path.read_text(encoding="utf-8")
@@ -236,8 +236,8 @@ class Installation:
             except ValueError:
                 raise ServiceFailed(f"{path} is not valid TOML ({error}); fix the file") from None
 
-    def _url(self) -> str:
-        settings = self._settings()
+    def _node_url(self) -> str:
+        settings = self._read_settings()
         bind = str(settings.get("bind", "127.0.0.1"))
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)  # noqa: S104 - only a lookup key
         host = f"[{host}]" if ":" in host else host
@@ -249,7 +249,7 @@ class Installation:
 
         Raises ServiceFailed if a different node responds.
         """
-        url = self._url()
+        url = self._node_url()
         # Skip TLS verification: the node is local, and its certificate may be issued for other host names.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -265,7 +265,7 @@ class Installation:
                 responses.append(json.loads(error.read() or b"{}"))
             except (OSError, ValueError):
                 return None
-        actual_id, expected_id = responses[0].get("node_id", self.name), self._settings().get("node_id", self.name)
+        actual_id, expected_id = responses[0].get("node_id", self.name), self._read_settings().get("node_id", self.name)
         if actual_id != expected_id:
             raise ServiceFailed(
                 f"another node, {actual_id}, is listening at {url}; choose another port for {self.name} "
@@ -285,16 +285,18 @@ class Installation:
     def _write_settings(self, files: Mapping[str, bytes], settings: Mapping[str, Any]) -> bool:
         """Merge new settings and their files into the node configuration. Return whether anything changed."""
         path = self.folder / "node.toml"
-        existing = self._settings() if path.exists() else {}
+        existing = self._read_settings() if path.exists() else {}
         changed = False
         merged = {**existing, "data_dir": str(self.folder / "data"), **settings}
         for name, data in files.items():
             if not name.endswith(".whl"):
-                changed |= _write(self.folder / name, data)
+                changed |= _write_private_file(self.folder / name, data)
                 merged[name] = str(self.folder / name)
         # A value of None removes the setting.
-        lines = [f"{name} = {toml(value)}\n" for name, value in sorted(merged.items()) if value is not None]
-        return _write(path, "".join(lines).encode()) or changed
+        lines = [
+            f"{name} = {format_toml_value(value)}\n" for name, value in sorted(merged.items()) if value is not None
+        ]
+        return _write_private_file(path, "".join(lines).encode()) or changed
 
     def _write_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
         release_dir = self.folder / "releases" / release
@@ -323,21 +325,21 @@ class Installation:
 
     def _offered_gpus(self) -> str | None:
         """Return the setting `gpus` in the format of CUDA_VISIBLE_DEVICES, or None for all GPUs."""
-        setting = self._settings().get("gpus", "all")
+        setting = self._read_settings().get("gpus", "all")
         text = ",".join(map(str, setting if isinstance(setting, list) else str(setting).replace(",", " ").split()))
         return {"all": None, "none": ""}.get(text.lower(), text)
 
-    def _delete_old(self, release: str) -> None:
+    def _delete_old_releases(self, release: str) -> None:
         """Delete the releases that are neither in use nor among the most recent ones."""
         used = {release, self.release(), self.proven.resolve().name}
-        commands = list(_command_lines())
-        newest_first = sorted(self._releases().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
+        commands = list(_process_command_lines())
+        newest_first = sorted(self._releases_directory().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
         for path in newest_first[RETAINED_RELEASES:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
                 shutil.rmtree(path, ignore_errors=True)
 
 
-def _write(path: Path, data: bytes) -> bool:
+def _write_private_file(path: Path, data: bytes) -> bool:
     """Atomically write a file that only the current user can read. Return whether its content changed."""
     if path.exists() and path.read_bytes() == data:
         return False
@@ -348,7 +350,7 @@ def _write(path: Path, data: bytes) -> bool:
     return True
 
 
-def _command_lines() -> Iterator[bytes]:
+def _process_command_lines() -> Iterator[bytes]:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             yield path.read_bytes()

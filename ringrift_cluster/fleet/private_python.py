@@ -23,7 +23,7 @@ from ringrift_cluster.fleet.node_service import (
     report_progress,
     require_space,
     run,
-    run_long,
+    run_streaming_output,
 )
 
 #: The Python version with which the pins in constraints.txt are tested.
@@ -55,7 +55,7 @@ os._exit(0)
 """
 
 
-def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
+def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
     """Install the interpreter unless it is already installed. `files` may contain a pip wheel. Raises ServiceFailed."""
     if sys.platform != "linux":
         raise ServiceFailed(f"nodes require Linux, but this machine runs {sys.platform}")
@@ -72,7 +72,7 @@ def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
         prefix.mkdir(exist_ok=True)
         (prefix / UNFINISHED).touch()
         try:
-            _download(files, prefix)
+            _download_python(files, prefix)
         except ServiceFailed as error:
             raise ServiceFailed(
                 f"cannot install Python {VERSION}, which requires access to PyPI and conda-forge. Alternatively, "
@@ -82,7 +82,7 @@ def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
     return {}
 
 
-def _download(files: Mapping[str, bytes], prefix: Path) -> None:
+def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="download-", dir=prefix) as scratch:
         pip = ["-m", "pip"]
         # Debian and Ubuntu do not install pip with Python. A wheel of pip can be run without installing it.
@@ -91,7 +91,7 @@ def _download(files: Mapping[str, bytes], prefix: Path) -> None:
                 Path(scratch, filename).write_bytes(data)
                 pip = [str(Path(scratch, filename, "pip"))]
         options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
-        run_long(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
+        run_streaming_output(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
         report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
         run(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
     run(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
@@ -99,4 +99,4 @@ def _download(files: Mapping[str, bytes], prefix: Path) -> None:
 
 def main(stream: BinaryIO) -> None:
     """Handle the request in a stream and print the response."""
-    handle_request(stream, lambda files, op, root, name: provide(files, root, name))
+    handle_request(stream, lambda files, op, root, name: ensure_python_installed(files, root, name))

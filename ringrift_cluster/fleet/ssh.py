@@ -20,10 +20,10 @@ from executors.drivers.ssh.login import (
     RevokedKey,
     SshTarget,
     UntrustedHost,
-    connection_errors,
+    can_verify_host_key,
+    connection_error_types,
     error_message,
     fetch_host_key,
-    is_known,
     log_in,
 )
 from executors.machine import torch_builds
@@ -64,12 +64,12 @@ class MachineFailed(Exception):  # noqa: N818 - named after the outcome
     """An operation on a remote machine failed."""
 
 
-class NoPython(MachineFailed):
+class PythonNotFound(MachineFailed):
     """The machine has no interpreter that can run the request."""
 
 
 @dataclass(frozen=True)
-class Access:
+class SshAccessOptions:
     """The operator's SSH and installation options, which supplement a machine's inventory entry."""
 
     #: Installation directory on the machines. Default: the directory in the inventory, or `ROOT`.
@@ -82,7 +82,7 @@ class Access:
     config: Path | None = None
 
 
-def ssh_target(machine: Machine, access: Access) -> SshTarget:
+def ssh_target(machine: Machine, access: SshAccessOptions) -> SshTarget:
     """Return a machine's SSH target. An unspecified user, port, key or jump host has the same default as in `ssh`."""
     key_file = access.key_file or (Path(machine.key_file) if machine.key_file else None)
     return SshTarget(
@@ -97,27 +97,27 @@ def ssh_target(machine: Machine, access: Access) -> SshTarget:
     )
 
 
-def _ssh_targets(machine: Machine, access: Access) -> list[SshTarget]:
+def _ssh_targets(machine: Machine, access: SshAccessOptions) -> list[SshTarget]:
     """Return a machine's SSH targets: the primary address, then the fallback address if there is one."""
     target = ssh_target(machine, access)
     return [target, *([replace(target, address=machine.other_address)] if machine.other_address else [])]
 
 
-async def new_host_key(machine: Machine, access: Access) -> str:
+async def new_host_key(machine: Machine, access: SshAccessOptions) -> str:
     """Return the host key of a machine that is not trusted yet.
 
     Return an empty string if a key is already known for the machine, or if no login can succeed.
     """
     targets = _ssh_targets(machine, access) if machine.address else []
     try:
-        if all(map(is_known, targets)):
+        if all(map(can_verify_host_key, targets)):
             return ""
     except ValueError:  # The SSH configuration is invalid; the login reports this later.
         return ""
     for target in targets:
         with contextlib.suppress(HostUnreachable):
             host_key = await fetch_host_key(target)
-            return "" if is_known(target) else host_key
+            return "" if can_verify_host_key(target) else host_key
     return ""
 
 
@@ -141,7 +141,7 @@ class Shell:
 
     @classmethod
     async def open(
-        cls, name: str, machine: Machine, access: Access, tell: Callable[[str], None] = lambda sentence: None
+        cls, name: str, machine: Machine, access: SshAccessOptions, tell: Callable[[str], None] = lambda sentence: None
     ) -> Shell:
         """Log in, using the fallback address if the primary address is unreachable. Raises MachineFailed.
 
@@ -155,7 +155,7 @@ class Shell:
             try:
                 return cls(await log_in(target), name, root, access.python, tell)
             except UntrustedHost as error:
-                is_new = not isinstance(error, RevokedKey) and not is_known(target)
+                is_new = not isinstance(error, RevokedKey) and not can_verify_host_key(target)
                 hint = ", then trust its host key with --accept-new" if is_new else ""
                 raise MachineFailed(f"{error}{hint}") from error
             except HostUnreachable as error:
@@ -166,30 +166,30 @@ class Shell:
     async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         """Send one request and return the response. Raises MachineFailed."""
         if self._python:
-            command = _command([shlex.quote(self._python)], _CHECK)
+            command = _remote_python_command([shlex.quote(self._python)], _CHECK)
             advice = (
                 f"--python {self._python} is not Python 3.11 or newer with venv; specify another interpreter "
                 "or omit the option"
             )
         else:
-            prefix = f"{_shell_path(self._root)}/{_ascii_word(self._name)}/{private_python.DIRECTORY}"
-            command = _command(PYTHONS, _CHECK, prefix)
+            prefix = f"{_quote_shell_path(self._root)}/{_quote_as_ascii(self._name)}/{private_python.DIRECTORY}"
+            command = _remote_python_command(PYTHONS, _CHECK, prefix)
             advice = (
                 "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
                 "or use --python"
             )
-        return await self._request(command, _MODULES, advice, op, files, fields)
+        return await self._send_request(command, _MODULES, advice, op, files, fields)
 
-    async def provide_python(self) -> None:
+    async def install_private_python(self) -> None:
         """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
-        command = _command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
+        command = _remote_python_command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
         advice = (
             "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
             "`uv python install 3.11`) and specify it with --python"
         )
-        await self._request(command, _BOOTSTRAP_MODULES, advice, "prepare", _pip_wheel(), {})
+        await self._send_request(command, _BOOTSTRAP_MODULES, advice, "prepare", _pip_wheel(), {})
 
-    async def _request(
+    async def _send_request(
         self,
         command: str,
         modules: Sequence[ModuleType],
@@ -209,14 +209,14 @@ class Shell:
         payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
         try:
             async with asyncio.timeout(PREPARE_TIMEOUT_S if op == "prepare" else REQUEST_TIMEOUT_S):
-                out, err, code = await self._run(command, payload)
+                out, err, code = await self._run_remote_command(command, payload)
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None
-        except connection_errors() as error:
+        except connection_error_types() as error:
             raise MachineFailed(f"the connection was lost: {error_message(error)}") from error
         _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:
-            raise NoPython(without_python)
+            raise PythonNotFound(without_python)
         if not marker and code is None:
             raise MachineFailed("the connection was lost")
         if not marker:
@@ -227,7 +227,7 @@ class Shell:
             raise MachineFailed(str(response["error"]))
         return response
 
-    async def _run(self, command: str, payload: bytes) -> tuple[str, str, int | None]:
+    async def _run_remote_command(self, command: str, payload: bytes) -> tuple[str, str, int | None]:
         """Run a remote command and return its standard output, standard error and exit code."""
         process = await self._connection.create_process(command, encoding=None, request_pty=False)
         #: The most recent progress message.
@@ -273,7 +273,7 @@ class Shell:
         await self._connection.wait_closed()
 
 
-def _command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
+def _remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
     """Return a command, valid in any login shell, that runs the remote program with the first Python to pass `check`.
 
     `pythons` and `private_prefix`, the directory of the node's private interpreter, must already be quoted for `sh`.
@@ -290,13 +290,13 @@ def _command(pythons: Sequence[str], check: str, private_prefix: str = "") -> st
     return f"exec sh -c {shlex.quote(script)}"
 
 
-def _shell_path(path: str) -> str:
+def _quote_shell_path(path: str) -> str:
     """Quote a path for `sh`, except for a leading `~` or `~USER`."""
     home, _, rest = path.partition("/")
-    return f"{home}/{_ascii_word(rest)}" if re.fullmatch(r"~[\w.-]*", home, re.ASCII) else _ascii_word(path)
+    return f"{home}/{_quote_as_ascii(rest)}" if re.fullmatch(r"~[\w.-]*", home, re.ASCII) else _quote_as_ascii(path)
 
 
-def _ascii_word(text: str) -> str:
+def _quote_as_ascii(text: str) -> str:
     """Quote text for `sh` using only printable ASCII, so that it arrives as UTF-8 in any remote locale."""
     if text.isascii() and text.isprintable():
         return shlex.quote(text)

@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, MachineConnection, wait_ready
 from ringrift_cluster.fleet.ssh import MachineFailed
-from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, Rollout, restart_obstacle
+from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, RolloutOrder, restart_obstacle
 from ringrift_cluster.fleet.wheel import Wheel
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ class RestartState(Enum):
 
 
 @dataclass(frozen=True)
-class Update:
+class MachineUpdateResult:
     """The result of updating one machine."""
 
     name: str
@@ -63,7 +63,7 @@ class Update:
     detail: str = ""
 
 
-class UpdatedCluster(Protocol):
+class ClusterQueries(Protocol):
     """The cluster queries that an update uses. They raise MachineFailed if the cluster stays unreachable."""
 
     async def voter_states(self) -> Mapping[str, str]:
@@ -76,13 +76,13 @@ class UpdatedCluster(Protocol):
 
 
 @dataclass(frozen=True)
-class Updater:
+class RollingUpdater:
     """Performs one rolling update of a set of machines."""
 
     wheel: Wheel
     #: Node ID of each machine.
     nodes: Mapping[str, str]
-    cluster: UpdatedCluster
+    cluster: ClusterQueries
     #: Opens a connection to a machine. Raises MachineFailed.
     connect: Callable[[str], Awaitable[MachineConnection]]
     #: Contents of the files that the node settings refer to, by machine and then by setting name.
@@ -91,9 +91,9 @@ class Updater:
     max_parallel: int = 10
     ready_s: float = READY_TIMEOUT_S
     #: Called with each machine's result as soon as it is known.
-    tell: Callable[[Update], None] = lambda update: None
+    tell: Callable[[MachineUpdateResult], None] = lambda update: None
 
-    async def run(self, order: Rollout) -> list[Update]:
+    async def run(self, order: RolloutOrder) -> list[MachineUpdateResult]:
         """Install the release everywhere, restart the followers in parallel, then restart the voters one by one."""
         slots = asyncio.Semaphore(self.max_parallel)
 
@@ -102,13 +102,14 @@ class Updater:
                 return await step(name)
 
         results = [
-            self._report_result(Update(name, UpdateOutcome.SKIPPED, reason)) for name, reason in order.skipped.items()
+            self._report_result(MachineUpdateResult(name, UpdateOutcome.SKIPPED, reason))
+            for name, reason in order.skipped.items()
         ]
         names = (*order.followers, *order.voters)
         install_results = dict(
-            zip(names, await asyncio.gather(*(in_turn(self._install, name) for name in names)), strict=True)
+            zip(names, await asyncio.gather(*(in_turn(self._install_release, name) for name in names)), strict=True)
         )
-        results += [update for update in install_results.values() if isinstance(update, Update)]
+        results += [update for update in install_results.values() if isinstance(update, MachineUpdateResult)]
         # Start the stopped voters first: doing so cannot cost the majority, without which no node becomes ready.
         for batch in (
             [name for name in order.voters if install_results[name] is RestartState.DOWN],
@@ -119,21 +120,25 @@ class Updater:
             failure = next((update for update in results if update.outcome in BAD_RELEASE_OUTCOMES), None)
             if failure is not None:
                 results.append(
-                    self._report_result(Update(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}"))
+                    self._report_result(
+                        MachineUpdateResult(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}")
+                    )
                 )
             elif reason := await self._wait_for_majority(voter):
                 results.append(
-                    self._report_result(Update(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}"))
+                    self._report_result(
+                        MachineUpdateResult(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}")
+                    )
                 )
             else:
                 results.append(await self._restart(voter))
         return results
 
-    def _report_result(self, update: Update) -> Update:
+    def _report_result(self, update: MachineUpdateResult) -> MachineUpdateResult:
         self.tell(update)
         return update
 
-    async def _install(self, name: str) -> Update | RestartState:
+    async def _install_release(self, name: str) -> MachineUpdateResult | RestartState:
         """Install the release next to the current one.
 
         Return the final result, or the node's `RestartState` if it still has to be restarted.
@@ -154,20 +159,22 @@ class Updater:
                         if status["answers"]
                         else "when the node is started (it is not running)"
                     )
-                    return self._report_result(Update(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}"))
+                    return self._report_result(
+                        MachineUpdateResult(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}")
+                    )
                 if status["ready"] and self._needs_no_restart(status):
-                    return self._report_result(Update(name, UpdateOutcome.UNCHANGED, wheel.version))
+                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.UNCHANGED, wheel.version))
                 if not self.restart:
                     detail = (
                         f"the node has {wheel.version} but is not ready: {status['reason']}; "
                         "pass --restart to restart it"
                     )
-                    return self._report_result(Update(name, UpdateOutcome.DOWN, detail))
+                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.DOWN, detail))
                 return RestartState.RUNS if status["answers"] else RestartState.DOWN
             finally:
                 await shell.close()
         except MachineFailed as error:
-            return self._report_result(Update(name, UpdateOutcome.FAILED, str(error)))
+            return self._report_result(MachineUpdateResult(name, UpdateOutcome.FAILED, str(error)))
 
     def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
         """Check whether a node's readiness status shows that it runs the new release with its current settings."""
@@ -200,54 +207,62 @@ class Updater:
                 return obstacle
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _restart(self, name: str) -> Update:
+    async def _restart(self, name: str) -> MachineUpdateResult:
         """Restart a node with the new release, and roll it back if it does not become ready."""
         new_release = self.wheel.release
         try:
             shell = await self.connect(name)
         except MachineFailed as error:
-            return self._report_result(Update(name, UpdateOutcome.FAILED, str(error)))
+            return self._report_result(MachineUpdateResult(name, UpdateOutcome.FAILED, str(error)))
         try:
             previous_release = ""
             try:
                 if await self._becomes_ready(shell):
-                    return self._report_result(Update(name, UpdateOutcome.UNCHANGED, self.wheel.version))
+                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.UNCHANGED, self.wheel.version))
                 previous_release = (await shell.ask("switch", release=new_release, restart=True))["before"]
-                await self._verify(name, shell, self.wheel.version)
+                await self._verify_new_release(name, shell, self.wheel.version)
             except MachineFailed as error:
                 return self._report_result(await self._roll_back(name, shell, previous_release, error))
             if previous_release == new_release:
-                return self._report_result(Update(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}"))
-            return self._report_result(Update(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
+                return self._report_result(
+                    MachineUpdateResult(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}")
+                )
+            return self._report_result(MachineUpdateResult(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
         finally:
             await shell.close()
 
-    async def _verify(self, name: str, shell: MachineConnection, version: str) -> None:
+    async def _verify_new_release(self, name: str, shell: MachineConnection, version: str) -> None:
         """Wait until the node is ready and the cluster sees it alive with the new release. Raises MachineFailed."""
         await wait_ready(shell, self.ready_s)
         node = self.nodes[name]
         deadline = time.monotonic() + self.ready_s
-        while (reported := await self.cluster.release_of(node)) != version or not await self._is_current(node):
+        while (reported := await self.cluster.release_of(node)) != version or not await self._is_caught_up(node):
             if time.monotonic() > deadline:
                 raise MachineFailed(f"the cluster reports release {reported or 'none'} for {node}, expected {version}")
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _is_current(self, node: str) -> bool:
+    async def _is_caught_up(self, node: str) -> bool:
         """Check whether a voter has all committed entries. Return True for a node that is not a voter."""
         return (await self.cluster.voter_states()).get(node, UP_TO_DATE_STATE) == UP_TO_DATE_STATE
 
-    async def _roll_back(self, name: str, shell: MachineConnection, before: str, error: MachineFailed) -> Update:
+    async def _roll_back(
+        self, name: str, shell: MachineConnection, before: str, error: MachineFailed
+    ) -> MachineUpdateResult:
         if before in ("", self.wheel.release):
-            return Update(name, UpdateOutcome.DOWN, f"{error}; there is no previous release to roll back to")
+            return MachineUpdateResult(
+                name, UpdateOutcome.DOWN, f"{error}; there is no previous release to roll back to"
+            )
         try:
             await shell.ask("switch", release=before, restart=True)
             await wait_ready(shell, self.ready_s)
         except MachineFailed as rollback_error:
-            return Update(name, UpdateOutcome.DOWN, f"{error}; the rollback to {before} also failed: {rollback_error}")
-        return Update(name, UpdateOutcome.ROLLED_BACK, f"to {before}: {error}")
+            return MachineUpdateResult(
+                name, UpdateOutcome.DOWN, f"{error}; the rollback to {before} also failed: {rollback_error}"
+            )
+        return MachineUpdateResult(name, UpdateOutcome.ROLLED_BACK, f"to {before}: {error}")
 
 
-def counts(updates: list[Update]) -> dict[str, Any]:
+def count_outcomes(updates: list[MachineUpdateResult]) -> dict[str, Any]:
     """Return the number of machines with each outcome."""
     totals = {outcome: sum(update.outcome is outcome for update in updates) for outcome in UpdateOutcome}
     return {outcome.value: count for outcome, count in totals.items() if count}

@@ -13,7 +13,7 @@ UP_TO_DATE_STATE = "voter"
 
 
 @dataclass(frozen=True)
-class Rollout:
+class RolloutOrder:
     """The order of a rolling update: the followers in parallel, then the voters one at a time as listed."""
 
     followers: tuple[str, ...]
@@ -22,14 +22,16 @@ class Rollout:
     skipped: Mapping[str, str] = field(default_factory=dict)
 
 
-def plan(fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Collection[str] = ()) -> Rollout:
+def plan_rolling_update(
+    fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Collection[str] = ()
+) -> RolloutOrder:
     """Plan a rolling update. The leader is updated last, so that leadership changes only once."""
     reasons = {view.name: _skip_reason(view, only, skip) for view in fleet.machines}
     chosen = [view for view in fleet.machines if not reasons[view.name]]
     voters = sorted((view for view in chosen if view.votes), key=lambda view: (view.node_id == leader, view.name))
     unknown = dict.fromkeys(fleet.unknown, "no inventory entry; import the hosts file or run `fleet install`")
     skipped = {name: reason for name, reason in {**reasons, **unknown}.items() if reason and (not only or name in only)}
-    return Rollout(
+    return RolloutOrder(
         followers=tuple(view.name for view in chosen if not view.votes),
         voters=tuple(view.name for view in voters),
         skipped=skipped,

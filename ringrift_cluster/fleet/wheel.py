@@ -26,7 +26,7 @@ _NAME = re.compile(r"ringrift_cluster-([^-]+)-py3-none-any\.whl")
 _VERSION = re.compile(r'^__version__ = "([^"]+)"$', re.MULTILINE)
 
 
-class NoWheel(Exception):  # noqa: N818 - named after the outcome
+class WheelUnavailable(Exception):  # noqa: N818 - named after the outcome
     """A wheel could not be found or built."""
 
 
@@ -49,20 +49,20 @@ class Wheel:
         return f"{self.version}-{hashlib.sha256(self.data).hexdigest()[:8]}"
 
 
-def find(source: str) -> Wheel:
+def find_or_build_wheel(source: str) -> Wheel:
     """Return the wheel for a file path or a commit, or for the running code if `source` is empty. Raises NoWheel."""
     path = Path(source).expanduser()
     if not source:
         return build_from_running_code()
     if source.endswith(".whl") or path.is_file():
         if not _NAME.fullmatch(path.name):
-            raise NoWheel(
+            raise WheelUnavailable(
                 f"{path.name} is not a {PROJECT} wheel; expected the name ringrift_cluster-VERSION-py3-none-any.whl"
             )
         try:
             return Wheel(path.name, path.read_bytes())
         except OSError as error:
-            raise NoWheel(f"cannot read {path}: {error.strerror}") from error
+            raise WheelUnavailable(f"cannot read {path}: {error.strerror}") from error
     return build_from_commit(source, Path.cwd())
 
 
@@ -71,7 +71,9 @@ def build_from_running_code(version: str = ringrift_cluster.__version__) -> Whee
     try:
         distribution = importlib.metadata.distribution(PROJECT)
     except importlib.metadata.PackageNotFoundError:
-        raise NoWheel(f"{PROJECT} is not installed here; specify a wheel or a commit of its repository") from None
+        raise WheelUnavailable(
+            f"{PROJECT} is not installed here; specify a wheel or a commit of its repository"
+        ) from None
     files: dict[str, bytes] = {}
     for package in (ringrift_cluster, executors, statemachine):
         folder = Path(str(package.__file__)).parent
@@ -79,7 +81,7 @@ def build_from_running_code(version: str = ringrift_cluster.__version__) -> Whee
             if path.is_file() and "__pycache__" not in path.parts:
                 files[f"{folder.name}/{path.relative_to(folder).as_posix()}"] = path.read_bytes()
     init = "ringrift_cluster/__init__.py"
-    files[init] = _with_version(files[init].decode(), version).encode()
+    files[init] = _replace_version(files[init].decode(), version).encode()
     info = f"ringrift_cluster-{version}.dist-info"
     metadata = re.sub(r"(?m)^Version: .*$", f"Version: {version}", distribution.read_text("METADATA") or "", count=1)
     files[f"{info}/METADATA"] = re.sub(r"(?m)^License-File: .*\n", "", metadata).encode()
@@ -102,17 +104,17 @@ def build_from_commit(ref: str, checkout: Path) -> Wheel:
     """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises NoWheel."""
     arguments = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
     try:
-        commit = _run("git", "-C", str(checkout), *arguments)
-    except NoWheel:
-        raise NoWheel(f"{ref!r} is neither a wheel nor a commit of the repository in {checkout}") from None
-    repo_root = _run("git", "-C", str(checkout), "rev-parse", "--show-toplevel").decode().strip()
+        commit = _run_command("git", "-C", str(checkout), *arguments)
+    except WheelUnavailable:
+        raise WheelUnavailable(f"{ref!r} is neither a wheel nor a commit of the repository in {checkout}") from None
+    repo_root = _run_command("git", "-C", str(checkout), "rev-parse", "--show-toplevel").decode().strip()
     short_hash = commit.decode().strip()
-    tree = _run("git", "-C", repo_root, "archive", "--format=tar", short_hash)
+    tree = _run_command("git", "-C", repo_root, "archive", "--format=tar", short_hash)
     with tempfile.TemporaryDirectory() as folder:
         _extract_files(tree, Path(folder))
         init = Path(folder) / "ringrift_cluster" / "__init__.py"
         if not init.exists():
-            raise NoWheel(
+            raise WheelUnavailable(
                 f"{repo_root} is not a checkout of {PROJECT}; run this command in a checkout or specify a wheel"
             )
         pins = Path(folder, "constraints.txt")
@@ -120,8 +122,8 @@ def build_from_commit(ref: str, checkout: Path) -> Wheel:
             shutil.copyfile(pins, Path(folder, PINS_FILE))
         text = init.read_text(encoding="utf-8")
         match = _VERSION.search(text)
-        init.write_text(_with_version(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
-        _run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
+        init.write_text(_replace_version(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
+        _run_command(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
         return Wheel(path.name, path.read_bytes())
 
@@ -139,16 +141,16 @@ def _extract_files(tar: bytes, folder: Path) -> None:
                 path.write_bytes(content.read())
 
 
-def _with_version(text: str, version: str) -> str:
+def _replace_version(text: str, version: str) -> str:
     return _VERSION.sub(f'__version__ = "{version}"', text, count=1)
 
 
-def _run(*command: str) -> bytes:
+def _run_command(*command: str) -> bytes:
     try:
         result = subprocess.run(command, capture_output=True, check=False, stdin=subprocess.DEVNULL)
     except OSError as error:
-        raise NoWheel(f"cannot run {command[0]}: {error.strerror}") from error
+        raise WheelUnavailable(f"cannot run {command[0]}: {error.strerror}") from error
     if result.returncode:
         last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        raise NoWheel(f"`{' '.join(command[:4])} ...` failed: {last_line}")
+        raise WheelUnavailable(f"`{' '.join(command[:4])} ...` failed: {last_line}")
     return result.stdout

@@ -60,7 +60,7 @@ class AlertNotifier:
         self._webhook = webhook
         self._url = url
         self._tracked: dict[str, Alert] = {}
-        self._retry_delays = BACKOFF.pauses()
+        self._retry_delays = BACKOFF.retry_delays()
         self._next_attempt_s = 0.0
 
     async def run(self) -> None:
@@ -72,14 +72,14 @@ class AlertNotifier:
 
     async def poll(self, http: httpx.AsyncClient) -> None:
         now_s = self._monotonic_s()
-        self._update_tracked(await self._active_alerts(), now_s)
+        self._update_tracked_alerts(await self._active_alerts(), now_s)
         if now_s < self._next_attempt_s:
             return
         for name, status in list(self._due_notifications(now_s)):
-            if not await self._send(http, name, status):
+            if not await self._send_notification(http, name, status):
                 self._next_attempt_s = now_s + next(self._retry_delays)
                 return
-            self._retry_delays = BACKOFF.pauses()
+            self._retry_delays = BACKOFF.retry_delays()
             if status == "resolved":
                 del self._tracked[name]
             else:
@@ -102,7 +102,7 @@ class AlertNotifier:
             return voter_alerts
         return voter_alerts | {alert_name(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
 
-    def _update_tracked(self, active: Mapping[str, str], now_s: float) -> None:
+    def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:
         for name, message in active.items():
             alert = self._tracked.setdefault(name, Alert(message, now_s, now_s))
             alert.sentence, alert.last_seen_s = message, now_s
@@ -117,7 +117,7 @@ class AlertNotifier:
             elif alert.told and now_s - alert.last_seen_s >= DEBOUNCE_S:
                 yield name, "resolved"
 
-    async def _send(self, http: httpx.AsyncClient, name: str, status: str) -> bool:
+    async def _send_notification(self, http: httpx.AsyncClient, name: str, status: str) -> bool:
         replica_status, message = self._replica.status(), self._tracked[name].sentence
         prefix = "resolved: " if status == "resolved" else ""
         body = {

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.kept import TtlCache
-from ringrift_cluster.monitoring.late_work import late_work
+from ringrift_cluster.monitoring.late_work import late_work_alerts
 from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
@@ -14,7 +14,7 @@ from statemachine.state import State
 
 def all_alarms(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
-    return (*late_work(state), *current.alarms(state), *idle_gpus.alarms(state))
+    return (*late_work_alerts(state), *current.active_alarms(state), *idle_gpus.idle_gpu_alarms(state))
 
 
 class AlertSummary(NamedTuple):
@@ -30,4 +30,4 @@ class AlertSummaryCache:
         self._cache = TtlCache[AlertSummary]()
 
     def of(self, state: State) -> AlertSummary:
-        return self._cache.get(state, "", lambda: AlertSummary(Reasons(state).stalled(), all_alarms(state)))
+        return self._cache.get(state, "", lambda: AlertSummary(SchedulingExplainer(state).stalled(), all_alarms(state)))

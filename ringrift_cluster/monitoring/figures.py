@@ -18,9 +18,9 @@ MAX_CONFIGS = 64
 
 def state_metrics(state: State) -> dict[str, float]:
     """Return the metrics that can be read directly from the cluster state. Runs in O(nodes + active jobs)."""
-    overview = queries.overview(state)
+    overview = queries.cluster_overview(state)
     metrics: dict[str, float] = {
-        "jobs": state.index.live_total,
+        "jobs": state.index.total_live_jobs,
         "pending": overview.work_by_status[WorkStatus.PENDING],
         "peers": overview.peers_total,
         "peers_alive": overview.peers_by_status[PeerStatus.ALIVE],
@@ -52,7 +52,7 @@ def _node_metrics(peer: Peer, jobs: int) -> dict[str, float]:
     return metrics
 
 
-def totals(state: State) -> dict[str, int]:
+def cumulative_game_counters(state: State) -> dict[str, int]:
     """Return the cumulative game counters, keyed by the names of the hourly rates derived from them."""
     config_totals = list(islice(state.totals.values(), MAX_CONFIGS))
     games = {f"games_per_hour/{row.config}": row.games for row in config_totals}

@@ -14,13 +14,13 @@ from ringrift_cluster.monitoring.figures import (
     MAX_CONFIGS,
     champion_rating_metrics,
     counter_series_name,
+    cumulative_game_counters,
     hourly_rates,
     state_metrics,
-    totals,
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
-from ringrift_cluster.monitoring.ratings import Ratings
-from statemachine.evaluation.elo import champion_among, config_results
+from ringrift_cluster.monitoring.ratings import RatingCache
+from statemachine.evaluation.elo import config_results, find_champion_ranking
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
@@ -35,7 +35,7 @@ READY_POLL_INTERVAL_S = 0.5
 class HistoryRecorder:
     """Records the metric history. `alarms` holds the alerts from the most recent trend check."""
 
-    def __init__(self, replica: Replica, ratings: Ratings, store: HistoryStore, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, replica: Replica, ratings: RatingCache, store: HistoryStore, wall_ms: Callable[[], int]) -> None:
         self.alarms: tuple[Alarm, ...] = ()
         self._replica = replica
         self._ratings = ratings
@@ -62,14 +62,18 @@ class HistoryRecorder:
             await asyncio.to_thread(self._store.add, minute, values)
             if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
                 self._last_trend_check_min = minute
-                self.alarms = await asyncio.to_thread(self._trends, minute)
+                self.alarms = await asyncio.to_thread(self._trend_alerts, minute)
         except (ReplicaError, DiskError) as error:
             log.warning("event=history_not_written reason=%s", error)
 
     async def _collect_metrics(self, minute: int) -> dict[str, float]:
         def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
             champions = list(state.index.champions)[:MAX_CONFIGS]
-            return state_metrics(state), totals(state), [config_results(state, name) for name in champions]
+            return (
+                state_metrics(state),
+                cumulative_game_counters(state),
+                [config_results(state, name) for name in champions],
+            )
 
         metrics, current_totals, tables = (await self._replica.read(read_metrics)).value
         if self._totals and minute > self._totals_min:
@@ -77,7 +81,7 @@ class HistoryRecorder:
             new_counters = {counter_series_name(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
             await asyncio.to_thread(self._store.add, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
-        champion_rankings = {table.config: champion_among(await self._ratings.of(table)) for table in tables}
+        champion_rankings = {table.config: find_champion_ranking(await self._ratings.of(table)) for table in tables}
         champions = {
             config: ranking for config, ranking in champion_rankings.items() if ranking is not None and ranking.games
         }
@@ -89,7 +93,7 @@ class HistoryRecorder:
         counters = {counter_series_name(name): value for name, value in current_totals.items()}
         return {**metrics, **counters, **champion_rating_metrics(champions), **local_metrics}
 
-    def _trends(self, minute: int) -> tuple[Alarm, ...]:
+    def _trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
         day = self._store.read(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
-        return trends.warnings(recent, day)
+        return trends.trend_alerts(recent, day)

@@ -52,18 +52,20 @@ class HistoryStore:
 
     def add(self, minute: int, values: Mapping[str, float]) -> None:
         """Write the metric values for one minute. Raises DiskTrouble."""
-        with self._opened() as db:
-            due_values = {name: value for name, value in values.items() if self._is_due(name, value, minute)}
+        with self._open_transaction() as db:
+            due_values = {
+                name: value for name, value in values.items() if self._should_write_sample(name, value, minute)
+            }
             for name in due_values.keys() - self._ids.keys():
                 db.execute("INSERT OR IGNORE INTO series (name) VALUES (?)", (name,))
                 self._ids[name] = db.execute("SELECT id FROM series WHERE name = ?", (name,)).fetchone()[0]
             rows = [(self._ids[name], minute, value) for name, value in due_values.items()]
             db.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?)", rows)
             if minute - self._pruned_min >= PRUNE_INTERVAL_MIN:
-                self._prune(db, minute)
+                self._prune_old_samples(db, minute)
         self._written |= {name: (value, minute) for name, value in due_values.items()}
 
-    def _is_due(self, name: str, value: float, minute: int) -> bool:
+    def _should_write_sample(self, name: str, value: float, minute: int) -> bool:
         last_value, last_minute = self._written.get(name, (None, 0))
         return value != last_value or not 0 <= minute - last_minute < REWRITE_INTERVAL_MIN
 
@@ -76,7 +78,7 @@ class HistoryStore:
         values would exceed the given limit.
         """
         patterns = tuple(names_or_patterns)
-        with self._opened() as db:
+        with self._open_transaction() as db:
             names = sorted(name for name in self._ids if any(name == p or fnmatchcase(name, p) for p in patterns))
             count = len(names) * -(-(end_min - begin_min) // step_min)
             if count > max_values:
@@ -89,17 +91,17 @@ class HistoryStore:
                     "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
                     (self._ids[name], begin_min - REWRITE_INTERVAL_MIN, end_min),
                 ).fetchall()
-                series[name] = step_means(rows, begin_min, end_min, step_min)
+                series[name] = mean_per_interval(rows, begin_min, end_min, step_min)
             return series
 
     def counts(self, counters: Iterable[str], minute: int) -> dict[str, int]:
         """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskTrouble."""
-        with self._opened() as db:
-            values = {name: _count_at(db, self._ids[name], minute) for name in counters if name in self._ids}
+        with self._open_transaction() as db:
+            values = {name: _counter_value_at(db, self._ids[name], minute) for name in counters if name in self._ids}
         return {name: round(count) for name, count in values.items() if count is not None}
 
     @contextmanager
-    def _opened(self) -> Iterator[sqlite3.Connection]:
+    def _open_transaction(self) -> Iterator[sqlite3.Connection]:
         """Open the database for one operation and commit the changes on exit. Raises DiskTrouble."""
         with self._lock:
             try:
@@ -108,16 +110,16 @@ class HistoryStore:
                 except sqlite3.DatabaseError as error:
                     if not is_corruption(error):
                         raise
-                    self._remove(error)
+                    self._delete_corrupt_database(error)
                     db = self._connect()
                 with closing(db), db:
                     yield db
             except (sqlite3.Error, OSError) as error:
                 if is_corruption(error):
-                    self._remove(error)  # The next call creates a new database.
+                    self._delete_corrupt_database(error)  # The next call creates a new database.
                 raise diagnose_error(self._path, error) from error
 
-    def _remove(self, damage: Exception) -> None:
+    def _delete_corrupt_database(self, damage: Exception) -> None:
         log.warning("event=history_replaced file=%s reason=%s", self._path, damage)
         for path in self._path.parent.glob(f"{self._path.name}*"):
             path.unlink()
@@ -136,7 +138,7 @@ class HistoryStore:
             raise
         return db
 
-    def _prune(self, db: sqlite3.Connection, minute: int) -> None:
+    def _prune_old_samples(self, db: sqlite3.Connection, minute: int) -> None:
         """Delete samples older than the retention period, and more if the database exceeds its size limit."""
         retention_min = RETENTION_MIN
         self._delete_before(db, minute - retention_min)
@@ -163,7 +165,7 @@ class HistoryStore:
         return int((pages - free_pages) * page_size)
 
 
-def _count_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
+def _counter_value_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
     """Return the value of an increasing counter at `minute`, or None if it increased during a gap in the data."""
     query = "SELECT minute, value FROM points WHERE series = ? AND minute"
     sample_min, before = db.execute(f"{query} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone() or (
@@ -174,7 +176,7 @@ def _count_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
     return before if minute - sample_min <= REWRITE_INTERVAL_MIN or before == after else None
 
 
-def step_means(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
+def mean_per_interval(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
     """Return the time-weighted mean for each step. A sample is valid until the next one, for at most 10 minutes."""
     count = max(-(-(end_min - begin_min) // step_min), 0)
     sums, minutes = [0.0] * count, [0] * count

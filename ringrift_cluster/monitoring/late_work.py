@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringrift_cluster.diagnostics.why import MAX_ITEMS, Reasons, as_healthy
+from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, healthy_node_copy
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine.alarms.current import MAX_EXPLAINED
 from statemachine.query_results import Alarm
@@ -19,9 +19,9 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 STARVED_FACTOR = 10
 
 
-def late_work(state: State) -> tuple[Alarm, ...]:
+def late_work_alerts(state: State) -> tuple[Alarm, ...]:
     """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
-    reasons = Reasons(state)
+    reasons = SchedulingExplainer(state)
     alarms = (*_stalled_alarms(state, reasons), *_starvation_alarms(state, reasons))
     return () if state.cluster.paused else (*alarms, *_missing_program_alarms(state))
 
@@ -32,7 +32,9 @@ def _missing_program_alarms(state: State) -> Iterator[Alarm]:
     for name in state.templates() if state.index.lacking else ():
         if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
-            obstacles = [placement_obstacle(as_healthy(entry), "", needs, (), state.limits, missing) for entry in peers]
+            obstacles = [
+                placement_obstacle(healthy_node_copy(entry), "", needs, (), state.limits, missing) for entry in peers
+            ]
             reason = next((entry.detail for entry in obstacles if entry is not None and entry.code == "program"), "")
             if reason and None not in obstacles:
                 unrunnable.append((name, reason))
@@ -43,7 +45,7 @@ def _missing_program_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("no_program", len(unrunnable), text, f": {reason}")
 
 
-def _stalled_alarms(state: State, reasons: Reasons) -> list[Alarm]:
+def _stalled_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.live_by_type()
     counts: Counter[str] = Counter()
@@ -64,7 +66,7 @@ def _stalled_alarms(state: State, reasons: Reasons) -> list[Alarm]:
     ]
 
 
-def _starvation_alarms(state: State, reasons: Reasons) -> Iterator[Alarm]:
+def _starvation_alarms(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.live_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
@@ -100,7 +102,7 @@ def _first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]]) ->
     return None
 
 
-def _is_overdue(state: State, item: Work, reasons: Reasons) -> bool:
+def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     """Return whether an item is overdue. An item that only yields to more urgent work may wait
     `STARVATION_THRESHOLD_MS` longer.
     """
@@ -108,7 +110,7 @@ def _is_overdue(state: State, item: Work, reasons: Reasons) -> bool:
     return overdue_ms >= 0 and (overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_behind_urgent_work(item))
 
 
-def _stalled_alarm(state: State, item: Work, count: int, reasons: Reasons | None) -> Alarm:
+def _stalled_alarm(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"

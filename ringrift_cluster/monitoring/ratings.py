@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ringrift_cluster.controllers.experiments.branch_results import RatingPool
-from statemachine.evaluation.elo import PINNED, models_among, rankings
+from statemachine.evaluation.elo import PINNED, best_ranking_per_model, rankings
 from statemachine.query_results import Ranking
 from statemachine.tallies import ConfigResults
 
@@ -28,7 +28,7 @@ class RatingFit(NamedTuple):
     champions: list[Ranking]
 
 
-class Ratings:
+class RatingCache:
     """Caches the latest rating fit of each game config or match plan, with the results that it was computed from."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Ratings:
             cached = self._fits.get(table.config)
             if cached is not None and (cached[0] is table or cached[0] == table):
                 return cached[1]
-            fitted = await asyncio.to_thread(_fit, table, pinned)
+            fitted = await asyncio.to_thread(_fit_ratings, table, pinned)
             self._fits[table.config] = (table, fitted)
             return fitted
 
@@ -58,9 +58,9 @@ class Ratings:
         return cached
 
 
-def _fit(table: ConfigResults, pinned: Mapping[str, float]) -> RatingFit:
+def _fit_ratings(table: ConfigResults, pinned: Mapping[str, float]) -> RatingFit:
     all_rankings, model_records = rankings(table, pinned), table.models
-    models = [ranking for ranking in models_among(all_rankings) if ranking.model in model_records]
+    models = [ranking for ranking in best_ranking_per_model(all_rankings) if ranking.model in model_records]
     models.sort(key=lambda ranking: (ranking.generation, model_records[ranking.model].created_at_ms))
     champions = [ranking for ranking in models if model_records[ranking.model].promoted_at_ms]
     champions.sort(

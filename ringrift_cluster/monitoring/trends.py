@@ -27,7 +27,7 @@ DAILY_PATTERNS = ("elo/*", "elo_error/*")
 GIB = 2**30
 
 
-def hours_left(values: Sequence[float | None]) -> float | None:
+def hours_until_zero(values: Sequence[float | None]) -> float | None:
     """Return the hours until a linear trend of the values reaches zero, or None if they are not falling steadily."""
     points = [(n * STEP_MIN / 60, value) for n, value in enumerate(values) if value is not None]
     if len(points) < MIN_SAMPLES or points[-1][1] <= 0:
@@ -41,7 +41,7 @@ def hours_left(values: Sequence[float | None]) -> float | None:
     return float(samples[-1]) / -slope
 
 
-def warnings(recent: Series, day: Series) -> tuple[Alarm, ...]:
+def trend_alerts(recent: Series, day: Series) -> tuple[Alarm, ...]:
     """Return the alerts for predicted problems, most urgent first."""
     return (*_exhaustion_alarms(recent), *_queue_growth_alarms(recent.get("pending", ())), *_rating_decline_alarms(day))
 
@@ -54,7 +54,9 @@ def _exhaustion_alarms(recent: Series) -> Iterator[Alarm]:
         forecasts = {
             name.split("/", 1)[1].rpartition("/")[0]: (hours, values[-1] or 0)
             for name, values in recent.items()
-            if name.endswith(f"/{metric}") and (hours := hours_left(values)) is not None and hours <= FORECAST_HORIZON_H
+            if name.endswith(f"/{metric}")
+            and (hours := hours_until_zero(values)) is not None
+            and hours <= FORECAST_HORIZON_H
         }
         if forecasts:
             soonest_node = min(forecasts, key=lambda name: forecasts[name][0])

@@ -15,7 +15,7 @@ import socket
 import sys
 
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.lifecycle import NodeShutdown, on_hangup, watch_parent
+from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
 
 log = logging.getLogger("ringrift.node")
 
@@ -31,7 +31,7 @@ def is_missing_address(error: BaseException | None) -> bool:
     return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL)
 
 
-def has_listened(config: NodeConfig, *, has_run: bool) -> bool:
+def has_bound_address_before(config: NodeConfig, *, has_run: bool) -> bool:
     """Return whether the node has listened on its `bind` address before.
 
     `has_run` is true if a node has used the data directory before.
@@ -43,14 +43,14 @@ def has_listened(config: NodeConfig, *, has_run: bool) -> bool:
         return has_run
 
 
-def record_bind(config: NodeConfig, *, worked: bool) -> None:
+def record_bind_result(config: NodeConfig, *, worked: bool) -> None:
     """Record the result of an attempt to listen. A failure does not overwrite the last working address."""
     path = config.data_dir / LAST_BIND_FILE
     # An unwritable disk is reported by the components that depend on it.
     with contextlib.suppress(OSError):
         if not worked:
             path.touch(0o600)
-        elif not has_listened(config, has_run=False):
+        elif not has_bound_address_before(config, has_run=False):
             temporary_path = path.with_suffix(".new")
             temporary_path.touch(0o600)
             temporary_path.write_bytes(config.bind.encode(errors="replace"))
@@ -69,10 +69,10 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
     shutdown = NodeShutdown(stop_jobs=False)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, shutdown.on_signal, number)
-    parent = asyncio.create_task(watch_parent(shutdown, config.exit_with_parent), name="parent")
+    parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
     sys.stderr.write(f"ringrift-node: {message}\n")
     attempts = 0
-    with on_hangup(lambda: None):
+    with handle_sighup(lambda: None):
         while not shutdown.begun():
             if attempts % LOG_EVERY == 0:
                 log.error("event=address_missing detail=%s", message)

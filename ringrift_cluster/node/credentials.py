@@ -21,11 +21,11 @@ import msgspec
 
 from executors.backoff import Backoff
 from executors.storage.durable_files import sync_descriptor
-from ringrift_cluster.api.authorizer import proof
+from ringrift_cluster.api.authorizer import node_authorization_header
 from ringrift_cluster.client.errors import problem_of
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
 from ringrift_cluster.config.members import voter_urls_from_state
-from ringrift_cluster.connections.voters import describe_refusal
+from ringrift_cluster.connections.voters import describe_voter_error
 from ringrift_cluster.protocol.http_errors import describe_error, safe_error_text
 from ringrift_cluster.protocol.tokens import Joining
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
@@ -74,7 +74,7 @@ class NodeAuth(httpx.Auth):
         self._root = root
         self._own = own
         self._pending_secret = generate_secret()
-        self._voters = self._origins(voters)
+        self._voters = self._url_origins(voters)
         #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
         self.owner = ""
 
@@ -99,10 +99,12 @@ class NodeAuth(httpx.Auth):
             if trusted and (token := self._own or self._root):
                 request.headers["authorization"] = f"Bearer {token}"
             elif self._own:
-                request.headers["authorization"] = proof(self._node_id, hash_secret(self._own), request.url.path)
+                request.headers["authorization"] = node_authorization_header(
+                    self._node_id, hash_secret(self._own), request.url.path
+                )
         yield request
 
-    def _origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
+    def _url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
         return frozenset(_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
     async def keep(self, replica: Replica) -> None:
@@ -119,7 +121,7 @@ class NodeAuth(httpx.Auth):
         state = replica.live_state()
         if state is None or not replica.status().ready:
             return False
-        self._voters |= self._origins(voter_urls_from_state(state).values())
+        self._voters |= self._url_origins(voter_urls_from_state(state).values())
         if self._root is None:
             return True
         named_token = state.index.tokens.get(hash_secret(self._root))
@@ -181,7 +183,7 @@ async def join_cluster(
     secret = _read_or_create(pending_path)
     body = msgspec.json.encode(Joining(node_id, hash_secret(secret)))
     headers = httpx.Headers({"authorization": f"Bearer {token}", "content-type": "application/json"}, encoding="utf-8")
-    pauses = Backoff(JOIN_PAUSE_S, MAX_JOIN_PAUSE_S).pauses(random.Random())
+    pauses = Backoff(JOIN_PAUSE_S, MAX_JOIN_PAUSE_S).retry_delays(random.Random())
     logged_reasons: set[str] = set()
 
     def report_failure(voter: str, reason: str, message: str) -> None:
@@ -206,7 +208,7 @@ async def join_cluster(
                 pending_path.rename(data_dir / FILE)
                 log.info("event=joined_with_token voter=%s", voter)
                 return secret
-            report_failure(voter, problem.code, describe_refusal(voter, response.status_code, problem))
+            report_failure(voter, problem.code, describe_voter_error(voter, response.status_code, problem))
             if is_final:
                 pending_path.unlink()
                 raise JoinRefused(f"voter {voter} rejected the join request of {node_id}: {problem.detail}")

@@ -14,8 +14,8 @@ from executors.storage.disk_errors import DiskError, probe_disk
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.api.unjoined import serve_while_waiting
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.lifecycle import NodeShutdown, on_hangup, watch_parent
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
+from ringrift_cluster.security.tls import NodeTlsContexts
 
 log = logging.getLogger("ringrift.node")
 
@@ -41,9 +41,9 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, shutdown.on_signal, number)
-    tls = Tls(config.tls).http_server if config.tls is not None and not config.tls_transition else None
-    parent = asyncio.create_task(watch_parent(shutdown, config.exit_with_parent), name="parent")
-    with on_hangup(lambda: None):
+    tls = NodeTlsContexts(config.tls).http_server if config.tls is not None and not config.tls_transition else None
+    parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
+    with handle_sighup(lambda: None):
         async with serve_while_waiting(listener, tls, config.node_id, lambda: message):
             while not shutdown.begun():
                 try:
@@ -52,14 +52,14 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
                     ):
                         await shutdown.wait()
                 except TimeoutError:
-                    if await asyncio.to_thread(_is_usable, disk_error):
+                    if await asyncio.to_thread(_is_disk_usable, disk_error):
                         log.warning("event=disk_waits detail=%s", "the disk is usable again")
                         shutdown.begin(ShutdownRequest("disk_usable", stop_jobs=False, restart=True))
     parent.cancel()
     return shutdown.restarts
 
 
-def _is_usable(trouble: DiskError) -> bool:
+def _is_disk_usable(trouble: DiskError) -> bool:
     try:
         free = shutil.disk_usage(trouble.path if trouble.path.exists() else trouble.path.parent).free
     except OSError:

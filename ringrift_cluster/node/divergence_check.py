@@ -16,7 +16,7 @@ import httpx
 
 from ringrift_cluster.protocol.problems import read_problem
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.protocol import FeedSource
+from ringrift_cluster.replication.protocol import ReplicationSource
 
 log = logging.getLogger("ringrift.agreement")
 
@@ -31,7 +31,7 @@ class DivergenceCheck:
 
     def __init__(
         self,
-        local_feed: FeedSource,
+        local_feed: ReplicationSource,
         other_voters: Callable[[], Mapping[str, str]],
         http: httpx.AsyncClient,
         diverged: Callable[[str], None],
@@ -44,9 +44,9 @@ class DivergenceCheck:
     async def run(self) -> None:
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
-            await self.compare()
+            await self.compare_digests()
 
-    async def compare(self) -> None:
+    async def compare_digests(self) -> None:
         """Compare digests once. Voters that do not respond, or have not reached the entry yet, are ignored."""
         status = self._own.status()
         newest = self._own.feed_since(max(status.applied - LOOKBACK_ENTRIES, 0))

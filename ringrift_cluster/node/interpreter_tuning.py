@@ -30,7 +30,7 @@ def tune() -> None:
     gc.set_threshold(GC_YOUNG_THRESHOLD, *gc.get_threshold()[1:])
     httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
-    freeze_objects()
+    exclude_objects_from_gc()
 
 
 def prepare_decoders() -> list[type[msgspec.Struct]]:
@@ -55,7 +55,7 @@ def _subclasses(base: type[msgspec.Struct]) -> Iterator[type[msgspec.Struct]]:
         yield from _subclasses(subclass)
 
 
-def freeze_objects() -> None:
+def exclude_objects_from_gc() -> None:
     """Exclude all existing objects, such as modules and the loaded cluster state, from garbage collection."""
     gc.collect()
     gc.freeze()

@@ -8,7 +8,7 @@ from functools import partial
 
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.node.lifecycle import NodeShutdown
-from ringrift_cluster.node.parts import Loop
+from ringrift_cluster.node.parts import SupervisedTask
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import RecordAct
@@ -21,7 +21,7 @@ node_log = logging.getLogger("ringrift.node")
 POLL_INTERVAL_S = 0.25
 
 
-class Leadership(Loop):
+class LeadershipComponent(SupervisedTask):
     """The component of a voter that records elections and transfers leadership at shutdown."""
 
     def __init__(self, replica: RaftReplica, shutdown: NodeShutdown, within_s: float) -> None:

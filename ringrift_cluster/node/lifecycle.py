@@ -19,7 +19,7 @@ from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.probe import is_node_reachable
-from ringrift_cluster.node.role import LearnerLog, NodeRole, voters_to_follow
+from ringrift_cluster.node.role import LearnerReplica, NodeRole, voters_to_follow
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 
 log = logging.getLogger("ringrift.node")
@@ -119,7 +119,7 @@ class NodeShutdown:
 
 
 @contextmanager
-def on_hangup(callback: Callable[[], None]) -> Iterator[None]:
+def handle_sighup(callback: Callable[[], None]) -> Iterator[None]:
     """Schedule a callback on the running event loop for each SIGHUP. After the block, SIGHUP is ignored."""
     loop = asyncio.get_running_loop()
     # `loop.add_signal_handler` is unsuitable: its handler is removed with the loop, and SIGHUP would then be fatal.
@@ -130,7 +130,7 @@ def on_hangup(callback: Callable[[], None]) -> Iterator[None]:
         signal.signal(signal.SIGHUP, lambda *_: None)
 
 
-async def watch_parent(shutdown: NodeShutdown, parent: int) -> None:
+async def stop_on_parent_exit(shutdown: NodeShutdown, parent: int) -> None:
     """Shut down when the parent process exits. Return immediately if `parent` is 0."""
     # The parent's PID is passed as a setting, because the parent may exit while this process is still importing.
     while parent:
@@ -143,7 +143,7 @@ async def watch_parent(shutdown: NodeShutdown, parent: int) -> None:
 async def watch_follower(
     config: NodeConfig,
     shutdown: NodeShutdown,
-    learner_log: LearnerLog,
+    learner_log: LearnerReplica,
     replica: FollowerReplica,
     agents_cluster: Callable[[], str],
 ) -> None:
@@ -157,7 +157,11 @@ async def watch_follower(
 
 
 def check_follower(
-    config: NodeConfig, shutdown: NodeShutdown, learner_log: LearnerLog, replica: FollowerReplica, agents_cluster: str
+    config: NodeConfig,
+    shutdown: NodeShutdown,
+    learner_log: LearnerReplica,
+    replica: FollowerReplica,
+    agents_cluster: str,
 ) -> None:
     """Shut down if the replica has halted, the node has become a voter, or the cluster is not `agents_cluster`."""
     status, node = replica.status(), config.node_id
@@ -167,7 +171,7 @@ def check_follower(
         shutdown.halt(status.halted)
     elif learner_log.is_voter:
         shutdown.change_role(NodeRole.VOTER, f"{node} is a voter now")
-    elif learner_log.is_lost(replica, time.monotonic()):
+    elif learner_log.is_raft_log_missing(replica, time.monotonic()):
         shutdown.halt(
             f"{node} is a voter of the cluster, but its Raft log is missing from {config.data_dir}; mount or restore"
             f" the data directory. If the log is lost, run `ringrift-node voters remove {node}`, restart the node and"
@@ -231,7 +235,7 @@ class LoopMonitor:
                 await asyncio.sleep(CHECK_INTERVAL_S / self.SLEEPS)
                 self.stall_max_s = max(self.stall_max_s, time.monotonic() - slept_s - CHECK_INTERVAL_S / self.SLEEPS)
 
-    def ages(self) -> Mapping[str, float]:
+    def blocked_seconds_by_loop(self) -> Mapping[str, float]:
         """Return the number of seconds for which each loop has been blocked, keyed by loop name."""
         ages = {"http": max(time.monotonic() - self._last_iteration_s - CHECK_INTERVAL_S, 0.0)}
         if self._consensus_turns is not None:

@@ -13,22 +13,22 @@ import httpx
 
 from executors.agent.agent import Agent
 from executors.agent.artifacts.object_store import S3ObjectStore
-from executors.agent.artifacts.orphans import NodeOrphans
+from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.service import StorageService
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
-from executors.agent.interactive.play import PlayedGames
-from executors.agent.interactive.show import NotShown, ShownGames
+from executors.agent.interactive.play import PlayEnginePool
+from executors.agent.interactive.show import GameDisplayError, GameViewCache
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
 from executors.engines.protocol import NoTurn, Turn
 from executors.machine import cgroups, host
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu.grant import GpuGrant
-from executors.machine.gpu.health import Telemetry
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.gpu.grant import GpuAllowlist
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.owner_hours import OwnerHours
-from executors.machine.preemption_notice import PreemptionNotice
+from executors.machine.preemption_notice import PreemptionNoticePoller
 from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
@@ -62,8 +62,8 @@ class LocalAgent:
         #: The disk or database error that stopped the previous agent, if any.
         self._last_error = ""
         self.agent: Agent | None = None
-        self._games: ShownGames | None = None
-        self._played: PlayedGames | None = None
+        self._games: GameViewCache | None = None
+        self._played: PlayEnginePool | None = None
 
     async def run(self) -> None:
         """Run an agent until `stop` is called. Each call starts a new agent, which reattaches to the existing jobs.
@@ -74,15 +74,15 @@ class LocalAgent:
             self.cluster_id = self.cluster_id or self._replica.status().cluster_id
             if self.cluster_id:
                 try:
-                    await self._run(self._new_agent(self.cluster_id))
+                    await self._run_agent(self._new_agent(self.cluster_id))
                 except (StateDbError, OSError) as error:
                     self._last_error = f": {error}"
                     raise
                 return
             await asyncio.sleep(CLUSTER_POLL_S)
 
-    async def _run(self, agent: Agent) -> None:
-        self.agent, self._games, self._played = agent, ShownGames(agent.context), PlayedGames(agent.context)
+    async def _run_agent(self, agent: Agent) -> None:
+        self.agent, self._games, self._played = agent, GameViewCache(agent.context), PlayEnginePool(agent.context)
         try:
             await agent.run()
         finally:
@@ -111,30 +111,30 @@ class LocalAgent:
         """Stop the jobs that an earlier node process recorded in the state database."""
         try:
             agent = self._new_agent(self.cluster_id)
-            agent_task = asyncio.create_task(self._run(agent), name="agent of leftovers")
+            agent_task = asyncio.create_task(self._run_agent(agent), name="agent of leftovers")
             await asyncio.sleep(0)  # Let the task start. Stopping an agent that is not running only closes its files.
             await agent.stop(stop_jobs=True)
             await agent_task
         except (AgentRefused, StateDbError, OSError) as error:
             log.error('event=jobs_not_stopped detail=%s next="start the node again to stop them"', error)
 
-    def gpus(self) -> tuple[Telemetry, ...]:
+    def gpus(self) -> tuple[GpuTelemetry, ...]:
         """Return the agent's latest telemetry for this machine's GPUs."""
         return self.agent.node.telemetry if self.agent is not None else ()
 
     def storage(self) -> StorageStatus | None:
         """Return the status of this node's artifact store."""
-        storage = self._storage()
+        storage = self._storage_service()
         return storage.status() if storage is not None else None
 
-    def orphans(self) -> NodeOrphans | None:
+    def orphans(self) -> NodeOrphanTracker | None:
         """Return the artifacts on this node that belong to other clusters."""
-        storage = self._storage()
+        storage = self._storage_service()
         return storage.orphans if storage is not None else None
 
     def bring(self, digest: str) -> bool:
         """Start fetching an artifact that a client requested. Return False if the storage service is not running."""
-        storage = self._storage()
+        storage = self._storage_service()
         if storage is not None:
             storage.bring(digest)
         return storage is not None
@@ -142,7 +142,7 @@ class LocalAgent:
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` in an artifact. Raises NotShown, or TimeoutError after `within_s`."""
         if self._games is None:
-            raise NotShown("the agent on this node has not started yet; retry in a moment")
+            raise GameDisplayError("the agent on this node has not started yet; retry in a moment")
         return await self._games.positions(digest, number, within_s)
 
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
@@ -151,7 +151,7 @@ class LocalAgent:
             raise NoTurn("the agent on this node has not started yet; retry in a moment")
         return await self._played.play(model, moves, player, within_s)
 
-    def _storage(self) -> StorageService | None:
+    def _storage_service(self) -> StorageService | None:
         storage = self.agent.storage if self.agent is not None else None
         return storage if isinstance(storage, StorageService) else None
 
@@ -197,14 +197,14 @@ class LocalAgent:
 MIN_CORES_TO_RESERVE = 4
 
 
-class Agents(NamedTuple):
+class NodeAgents(NamedTuple):
     """The agents that a node runs, and the artifact store that they share."""
 
     local: LocalAgent
     #: Runs one agent for each SSH host.
     gateway: Gateway
     blobs: BlobStore
-    disk_floor: DiskFloor
+    disk_floor: FreeSpaceThreshold
 
 
 def make_agents(
@@ -212,10 +212,10 @@ def make_agents(
     replica: Replica,
     record: Callable[[Beat], Awaitable[int]],
     http: httpx.AsyncClient,
-) -> Agents:
+) -> NodeAgents:
     """Create a node's agents. `record` submits a heartbeat and returns once it has been applied."""
     votes = replica.status().votes
-    options = _options(config, votes=votes)
+    options = _agent_options(config, votes=votes)
     blobs = BlobStore(config.data_dir / "artifacts", quota_bytes=config.store_bytes)
     bucket = config.bucket
 
@@ -247,19 +247,19 @@ def make_agents(
         keys=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
         cluster_id=lambda: local.cluster_id,
     )
-    return Agents(local, gateway, blobs, options.disk_floor)
+    return NodeAgents(local, gateway, blobs, options.disk_floor)
 
 
-def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
+def _agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     # By default, a voter with enough cores reserves one for Raft.
     default_reserved = int(votes and cgroups.usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
-        gpu_grant=GpuGrant.of(config.gpus, os.environ),
+        gpu_grant=GpuAllowlist.of(config.gpus, os.environ),
         max_processes=config.max_processes,
         starts_per_s=config.starts_per_s,
         reserve_cpus=config.reserve_cpus if config.reserve_cpus is not None else default_reserved,
-        notice=PreemptionNotice(
+        notice=PreemptionNoticePoller(
             config.notice_file,
             config.notice_command,
             config.notice_url,
@@ -267,7 +267,7 @@ def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
             hours=OwnerHours(config.available) if config.available else None,
         ),
         notice_every_s=config.notice_every_s,
-        disk_floor=DiskFloor(config.disk_floor_percent, int(config.disk_floor_gib * host.GIB)),
+        disk_floor=FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * host.GIB)),
         labels=config.labels,
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,

@@ -16,7 +16,7 @@ import traceback
 UNQUOTED_VALUE = re.compile(r"[!#-<>-~]+")
 
 
-def field(value: object) -> str:
+def format_log_value(value: object) -> str:
     """Format a log value, quoted as a JSON string if needed. An exception with no message shows its class name."""
     text = str(value)
     if not text and isinstance(value, BaseException):
@@ -29,24 +29,24 @@ class LogfmtFormatter(logging.Formatter):
 
     def __init__(self, node_id: str) -> None:
         super().__init__()
-        self._node = field(node_id)
+        self._node = format_log_value(node_id)
 
     def format(self, record: logging.LogRecord) -> str:
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         head = f"time={timestamp}.{int(record.msecs):03d}Z level={record.levelname.lower()} node={self._node}"
-        line = f"{head} logger={field(record.name)} {_event(record)}"
+        line = f"{head} logger={format_log_value(record.name)} {_format_event_message(record)}"
         if record.exc_info and record.exc_info[1] is not None:
-            line += f" trace={field(''.join(traceback.format_exception(record.exc_info[1])).strip())}"
+            line += f" trace={format_log_value(''.join(traceback.format_exception(record.exc_info[1])).strip())}"
         return line
 
 
-def _event(record: logging.LogRecord) -> str:
+def _format_event_message(record: logging.LogRecord) -> str:
     template, values = record.msg, record.args
     if not (isinstance(template, str) and template.startswith("event=") and isinstance(values, tuple)):
         # A free-form message from a library.
-        return f"event=said text={field(record.getMessage())}"
+        return f"event=said text={format_log_value(record.getMessage())}"
     # `%d` and `%.1f` take numbers, which need no quotes.
-    return template % tuple([value if isinstance(value, int | float) else field(value) for value in values])
+    return template % tuple([value if isinstance(value, int | float) else format_log_value(value) for value in values])
 
 
 def configure(node_id: str, level: str) -> None:

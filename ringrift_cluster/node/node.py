@@ -1,4 +1,4 @@
-"""`Node` combines a replica with the components that use it, listed in `_voter_parts` and `_follower_parts`.
+"""`Node` combines a replica with the components that use it, listed in `_voter_components` and `_follower_components`.
 
 The replica starts first, followed by the components. At shutdown, the node transfers leadership, detaches from its jobs
 (or stops them), closes streams and the HTTP server, and finally stops the replica.
@@ -19,45 +19,45 @@ from functools import partial
 import httpx
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
-from executors.jobs.logs import Logs
-from ringrift_cluster.api.context import Files, NodeLinks, Process, Services
+from executors.jobs.logs import JobLogReader
+from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_while_waiting
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
-from ringrift_cluster.controllers.manager import Controllers
-from ringrift_cluster.fleet.inventory import cluster_entries
+from ringrift_cluster.controllers.manager import ControllerManager
+from ringrift_cluster.fleet.inventory import format_voter_entries
 from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.divergence_check import DivergenceCheck
 from ringrift_cluster.node.doctor.reports import Doctor
-from ringrift_cluster.node.leadership import Leadership
+from ringrift_cluster.node.leadership import LeadershipComponent
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
     NodeShutdown,
     detect_self_follow,
-    on_hangup,
+    handle_sighup,
+    stop_on_parent_exit,
     watch_follower,
-    watch_parent,
 )
-from ringrift_cluster.node.local_agent import Agents, make_agents
+from ringrift_cluster.node.local_agent import NodeAgents, make_agents
 from ringrift_cluster.node.parts import (
-    AgentPart,
+    AgentComponent,
+    AutoscalerComponent,
     BackgroundTasks,
     EssentialTask,
     FollowerTunnel,
-    HistoryPart,
     HttpServer,
-    Loop,
-    Part,
-    Scaling,
-    SshHosts,
+    MetricsHistoryComponent,
+    NodeComponent,
+    SshAgentsComponent,
     StallMonitor,
+    SupervisedTask,
     VoterTunnel,
 )
 from ringrift_cluster.node.role import (
-    LearnerLog,
+    LearnerReplica,
     NodeRole,
     known_voters,
     raft_address,
@@ -71,7 +71,7 @@ from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.options import FollowerConfig
-from ringrift_cluster.security.tls import Tls, TlsError
+from ringrift_cluster.security.tls import NodeTlsContexts, TlsError
 
 log = logging.getLogger("ringrift.node")
 
@@ -80,7 +80,7 @@ class SetupError(Exception):
     """The node cannot start. The message gives the reason."""
 
 
-def _own_hosts(config: NodeConfig) -> list[str]:
+def _cluster_host_names(config: NodeConfig) -> list[str]:
     """Return the host names of this machine and of the cluster's voters."""
     hostname = socket.gethostname()
     short_name = hostname.partition(".")[0]
@@ -88,12 +88,12 @@ def _own_hosts(config: NodeConfig) -> list[str]:
     return [hostname, short_name, f"{short_name}.local", config.bind, config.advertise_host, *voters]
 
 
-def _tls(config: NodeConfig) -> Tls | None:
+def _load_tls(config: NodeConfig) -> NodeTlsContexts | None:
     """Load the node's TLS contexts and check that the certificate was issued for this node. Raises SetupError."""
     if config.tls is None:
         return None
     try:
-        tls = Tls(config.tls)
+        tls = NodeTlsContexts(config.tls)
     except TlsError as error:
         raise SetupError(str(error)) from error
     certificate = tls.facts
@@ -121,16 +121,16 @@ class Node:
         self.config = config
         self.role = role
         self.shutdown = NodeShutdown(stop_jobs=config.stop_jobs)
-        self.learner_log = LearnerLog(config, learner_log)
+        self.learner_log = LearnerReplica(config, learner_log)
         self._listener = listener
         self._token = config.auth_token.get_secret_value() if config.auth_token else None
-        self._tls: Tls | None = None
+        self._tls: NodeTlsContexts | None = None
         self._tasks = BackgroundTasks()
-        self._parts: list[Part] = []
+        self._parts: list[NodeComponent] = []
 
     async def run(self) -> int:
         """Run until the node shuts down, and return the exit code. Raises SetupError."""
-        with on_hangup(self._reload_certificates):
+        with handle_sighup(self._reload_certificates):
             return await self._run()
 
     def _reload_certificates(self) -> None:
@@ -139,7 +139,7 @@ class Node:
             log.info("event=hangup detail=%s", "this node has no certificates to reload")
             return
         self._tls.refresh()
-        log.info("event=hangup detail=%s", self._tls.complaint or "the certificates were reloaded")
+        log.info("event=hangup detail=%s", self._tls.warning_message or "the certificates were reloaded")
 
     async def _run(self) -> int:
         config = self.config
@@ -159,7 +159,7 @@ class Node:
                 check_config(config.bucket)
         except StoreMisconfigured as error:
             raise SetupError(str(error)) from error
-        self._tls = _tls(config)
+        self._tls = _load_tls(config)
         verify = self._tls.http_client if self._tls is not None else True
         voters = [*known_voters(config).values(), *(m.url for m in config.voters)]
         self._auth = credentials.NodeAuth(
@@ -168,20 +168,20 @@ class Node:
             stored_token,
             voters,
             requires_tls=config.requires_tls,
-            may_borrow=self._may_borrow,
+            may_borrow=self._may_use_named_token,
         )
         async with httpx.AsyncClient(
             timeout=timeout, auth=self._auth, limits=limits, verify=verify, trust_env=False
         ) as http:
-            if await self._join(http):
-                async with self._replica(http) as replica:
+            if await self._join_cluster(http):
+                async with self._open_replica(http) as replica:
                     await self._serve(replica, http)
         log.info("event=node_left reason=%s exit=%d", self.shutdown.order.reason or "-", self.shutdown.exit_code)
         if self.shutdown.is_stuck:
             os._exit(self.shutdown.stuck_exit_code)
         return self.shutdown.exit_code
 
-    async def _join(self, http: httpx.AsyncClient) -> bool:
+    async def _join_cluster(self, http: httpx.AsyncClient) -> bool:
         """Exchange the join token for the node's own token, if needed. Return False if the node shuts down first."""
         config = self.config
         if config.join_token is None or config.auth_token is not None or self._auth.joined:
@@ -206,7 +206,7 @@ class Node:
         return node_token is not None
 
     @contextlib.asynccontextmanager
-    async def _replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:
+    async def _open_replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:
         replica: RaftReplica | FollowerReplica
         if self.role is NodeRole.VOTER:
             replica = self._start_voter()
@@ -214,7 +214,7 @@ class Node:
             replica = await self._start_follower(http)
         if self.role is NodeRole.LEARNER:
             await self.learner_log.start(self._tls)
-        interpreter_tuning.freeze_objects()
+        interpreter_tuning.exclude_objects_from_gc()
         try:
             yield replica
         finally:
@@ -229,7 +229,7 @@ class Node:
             replica = RaftReplica.start(voter_config(self.config, self._tls, joins=False))
 
         def halted(message: str) -> None:
-            loop.call_soon_threadsafe(self._voter_halted, replica, message)
+            loop.call_soon_threadsafe(self._handle_voter_halt, replica, message)
 
         replica.when_halted(halted)
         actual_voters, configured_voters = replica.status().voters, {m.id for m in self.config.voters}
@@ -242,7 +242,7 @@ class Node:
             )
         return replica
 
-    def _voter_halted(self, replica: RaftReplica, message: str) -> None:
+    def _handle_voter_halt(self, replica: RaftReplica, message: str) -> None:
         """Handle a halted Raft replica: continue as a follower if this voter was removed, otherwise shut down."""
         if replica.removed is None:
             self.shutdown.halt(message, replica.disk_trouble)
@@ -277,9 +277,9 @@ class Node:
         """Run all components that use the replica until the node shuts down."""
         config = self.config
         if isinstance(replica, RaftReplica):
-            self._parts = list(self._voter_parts(replica, http))
+            self._parts = list(self._voter_components(replica, http))
         else:
-            self._parts = list(self._follower_parts(replica, http))
+            self._parts = list(self._follower_components(replica, http))
         log.info(
             "event=node_started role=%s url=%s data_dir=%s voters=%s pid=%d",
             self.role,
@@ -296,65 +296,65 @@ class Node:
             for part in reversed(self._parts):
                 await part.stop(order)
 
-    def _voter_parts(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[Part]:
+    def _voter_components(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a voter. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         heartbeats = HeartbeatCollector(replica)
         agents = make_agents(config, replica, heartbeats.record, http)
-        services = self._services(replica, heartbeats, agents, http)
-        controllers = Controllers(replica, http=http)
+        services = self._build_api_services(replica, heartbeats, agents, http)
+        controllers = ControllerManager(replica, http=http)
         divergence = DivergenceCheck(replica, partial(voter_urls, replica, config.voters), http, shutdown.halt)
 
-        yield from self._common_parts(replica, services)
+        yield from self._common_components(replica, services)
         yield StallMonitor(services, lambda: replica.counters.turns)
         yield VoterTunnel(services)
-        yield Part(numbers=replica.counters.metrics)
-        yield Loop("heartbeats", heartbeats.run)
-        yield Loop("agreement", divergence.run)
+        yield NodeComponent(numbers=replica.counters.metrics)
+        yield SupervisedTask("heartbeats", heartbeats.run)
+        yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
-        yield Scaling(services, Autoscaler(replica, self._cluster_access(replica)))
-        yield HistoryPart(services, config.data_dir / "history.sqlite")
+        yield AutoscalerComponent(services, Autoscaler(replica, self._cluster_access(replica)))
+        yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")
         if config.alert_url is not None:
-            yield Loop(
+            yield SupervisedTask(
                 "alerts", AlertNotifier(replica, config.alert_url.get_secret_value(), config.url, services.trends).run
             )
-        yield AgentPart(agents.local, shutdown, config.data_dir)
-        yield Leadership(replica, shutdown, config.stop_grace_s / 2)
-        yield SshHosts(agents.gateway)
+        yield AgentComponent(agents.local, shutdown, config.data_dir)
+        yield LeadershipComponent(replica, shutdown, config.stop_grace_s / 2)
+        yield SshAgentsComponent(agents.gateway)
 
-    def _follower_parts(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[Part]:
+    def _follower_components(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a follower or learner. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         agents = make_agents(config, replica, replica.record, http)
-        services = self._services(replica, replica, agents, http)
+        services = self._build_api_services(replica, replica, agents, http)
         checks = partial(watch_follower, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id)
 
-        yield from self._common_parts(replica, services)
+        yield from self._common_components(replica, services)
         yield StallMonitor(services, None)
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
-        yield Part(numbers=replica.metrics)
+        yield NodeComponent(numbers=replica.metrics)
         yield EssentialTask("follower", checks)
         if self.role is NodeRole.FOLLOWER:
             yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
-        yield AgentPart(agents.local, shutdown, config.data_dir)
-        yield SshHosts(agents.gateway)
+        yield AgentComponent(agents.local, shutdown, config.data_dir)
+        yield SshAgentsComponent(agents.gateway)
 
-    def _common_parts(self, replica: RaftReplica | FollowerReplica, services: Services) -> Iterator[Part]:
+    def _common_components(self, replica: RaftReplica | FollowerReplica, services: Services) -> Iterator[NodeComponent]:
         """Yield the components that every node starts first."""
         config = self.config
         yield HttpServer(services, replica, self._listener, self._tls, clear_too=config.tls_transition)
         yield self._tasks  # The tasks are cancelled after all later components have stopped.
-        yield EssentialTask("parent", partial(watch_parent, self.shutdown, config.exit_with_parent))
+        yield EssentialTask("parent", partial(stop_on_parent_exit, self.shutdown, config.exit_with_parent))
         if self._tls is not None:
-            yield Loop("tls", self._tls.watch, self._tls.metrics)
+            yield SupervisedTask("tls", self._tls.watch, self._tls.metrics)
         if self._token is not None or self._auth.joined:
-            yield Loop("badge", partial(self._auth.keep, replica))
+            yield SupervisedTask("badge", partial(self._auth.keep, replica))
 
-    def _services(
+    def _build_api_services(
         self,
         replica: RaftReplica | FollowerReplica,
         heartbeats: HeartbeatCollector | FollowerReplica,
-        agents: Agents,
+        agents: NodeAgents,
         http: httpx.AsyncClient,
     ) -> Services:
         """Build the services that the HTTP API uses. Components add their own services later."""
@@ -364,10 +364,10 @@ class Node:
             heartbeats=heartbeats,
             agent=agent.status,
             gpus=agent.gpus,
-            doctor=Doctor(config, replica, agents, http).examine,
+            doctor=Doctor(config, replica, agents, http).run_checks,
             files=Files(
                 agents.blobs,
-                Logs(config.data_dir),
+                JobLogReader(config.data_dir),
                 trials=config.data_dir / "trials",
                 program_env_file=config.program_env_file,
                 read_game=agent.read_game,
@@ -377,18 +377,18 @@ class Node:
                 bring=agent.bring,
                 disk_floor=agents.disk_floor,
             ),
-            process=Process(
+            process=NodeProcessControl(
                 self.shutdown.begin,
                 closing=self.shutdown.begun,
-                loops=self._loops,
+                loops=self._background_task_statuses,
                 counters=self._collect_metrics,
                 exposure=config.exposure,
-                complaints=partial(self._complaints, replica),
+                complaints=partial(self._collect_warnings, replica),
             ),
             links=NodeLinks(http),
             learn=partial(self._start_learner, replica),
             voters={m.id: m.url for m in config.voters},
-            names=accepted_host_names(_own_hosts(config), config.server_names),
+            names=accepted_host_names(_cluster_host_names(config), config.server_names),
             token=self._token,
             guarded=self._auth.joined,
         )
@@ -400,7 +400,7 @@ class Node:
         config = self.config
         ca_path = config.tls.ca if config.tls is not None else None
         return ClusterAccess(
-            cluster=lambda: cluster_entries(replica.live_state().voters),
+            cluster=lambda: format_voter_entries(replica.live_state().voters),
             tls_ca=ca_path.read_text(encoding="utf-8") if ca_path is not None else "",
             guarded=config.auth_token is not None,
             min_nodes=config.min_nodes,
@@ -408,7 +408,7 @@ class Node:
             dry_run=config.autoscale_dry_run,
         )
 
-    def _may_borrow(self, owner: str) -> bool:
+    def _may_use_named_token(self, owner: str) -> bool:
         """Return whether the node may use the named token `owner`. Shut down if the token came from a CLI variable."""
         variable = self.config.shell_variable
         if variable:
@@ -421,8 +421,8 @@ class Node:
             self.shutdown.fail("token_of_a_person", message, EXIT_SETUP)
         return not variable
 
-    def _complaints(self, replica: RaftReplica | FollowerReplica) -> tuple[str, ...]:
-        tls = self._tls.complaint if self._tls is not None else ""
+    def _collect_warnings(self, replica: RaftReplica | FollowerReplica) -> tuple[str, ...]:
+        tls = self._tls.warning_message if self._tls is not None else ""
         token_problem = (
             f"auth_token is the user token {self._auth.owner!r}; use the cluster's root token instead"
             if self._auth.owner
@@ -431,7 +431,7 @@ class Node:
         disk = replica.complaints() if isinstance(replica, RaftReplica) else ()
         return (*self.config.complaints, *filter(None, (tls, token_problem)), *disk)
 
-    def _loops(self) -> Mapping[str, LoopStatus]:
+    def _background_task_statuses(self) -> Mapping[str, LoopStatus]:
         """Return the status of each background task, for `/status`."""
         reports = {name: report for part in self._parts for name, report in part.reports.items()}
         return {

@@ -1,7 +1,8 @@
 """The components of a node, each with a single responsibility. `Node` lists the components for each role.
 
 All components start in list order within one event loop iteration. They stop in reverse order, so each can use the
-earlier ones while it stops. Most components are a `Loop`. A component exposes data to the HTTP API through `Services`.
+earlier ones while it stops. Most components are a `SupervisedTask`. A component exposes data to the HTTP API through
+`Services`.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from executors.agent.ssh_gateway import Gateway
 from executors.agent.state_db import StateDbError
 from executors.storage.disk_errors import find_disk_cause
 from ringrift_cluster.api.context import Services, ShutdownRequest
-from ringrift_cluster.api.server import http_server
+from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.autoscaler.runner import Autoscaler
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections, fit_to_open_file_limit
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_to_open_file_limit
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
@@ -34,9 +35,9 @@ from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.server import TunnelServer
-from ringrift_cluster.replication.protocol import FeedSource
-from ringrift_cluster.replication.server import FeedApp
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.replication.protocol import ReplicationSource
+from ringrift_cluster.replication.server import ReplicationApp
+from ringrift_cluster.security.tls import NodeTlsContexts
 from ringrift_cluster.supervise import TaskReport, supervise
 
 log = logging.getLogger("ringrift.node")
@@ -45,7 +46,7 @@ log = logging.getLogger("ringrift.node")
 AGENT_STOP_TIMEOUT_S = 2.0
 
 
-class Part:
+class NodeComponent:
     """A component of a node, which is started and stopped with the node."""
 
     def __init__(
@@ -62,7 +63,7 @@ class Part:
         """Stop the component gracefully. All background tasks are still running at this point."""
 
 
-class BackgroundTasks(Part):
+class BackgroundTasks(NodeComponent):
     """The background tasks of all components. They are cancelled together, after all later components have stopped."""
 
     def __init__(self) -> None:
@@ -79,7 +80,7 @@ class BackgroundTasks(Part):
             task.cancel()
 
 
-class EssentialTask(Part):
+class EssentialTask(NodeComponent):
     """A background task whose failure stops the node."""
 
     def __init__(
@@ -97,7 +98,7 @@ class EssentialTask(Part):
         tasks.run(self._name, self._run())
 
 
-class Loop(Part):
+class SupervisedTask(NodeComponent):
     """A background task that is restarted after a failure. `/status` lists it by name."""
 
     def __init__(
@@ -117,21 +118,27 @@ class Loop(Part):
         tasks.run(self._report.name, supervised)
 
 
-class HttpServer(Part):
+class HttpServer(NodeComponent):
     """Serves the HTTP API and the replication stream for followers, until all other components have stopped."""
 
     def __init__(
-        self, services: Services, source: FeedSource, listener: socket.socket, tls: Tls | None, *, clear_too: bool
+        self,
+        services: Services,
+        source: ReplicationSource,
+        listener: socket.socket,
+        tls: NodeTlsContexts | None,
+        *,
+        clear_too: bool,
     ) -> None:
         """Create the server. If `clear_too` is true, TLS is offered but not required."""
-        super().__init__(self._numbers)
+        super().__init__(self._connection_metrics)
         self._listener = listener
-        self._connections = Connections(fit_to_open_file_limit(ConnectionLimits()))
-        self._feed = services.links.feed = FeedApp(source)
+        self._connections = ConnectionTracker(fit_to_open_file_limit(ConnectionLimits()))
+        self._feed = services.links.feed = ReplicationApp(source)
         context = tls.http_server if tls is not None else None
-        self._server = http_server(services, self._connections, context, clear_too=clear_too)
+        self._server = create_http_server(services, self._connections, context, clear_too=clear_too)
 
-    def _numbers(self) -> Mapping[str, float]:
+    def _connection_metrics(self) -> Mapping[str, float]:
         return {**self._connections.metrics(), "feed_streams": self._feed.streams}
 
     def start(self, tasks: BackgroundTasks) -> None:
@@ -150,10 +157,10 @@ class StallMonitor(EssentialTask):
     def __init__(self, services: Services, consensus_turns: Callable[[], int] | None) -> None:
         monitor = LoopMonitor(consensus_turns)
         super().__init__("monitor", monitor.run, monitor.metrics)
-        services.process.loop_ages = monitor.ages
+        services.process.loop_ages = monitor.blocked_seconds_by_loop
 
 
-class VoterTunnel(Part):
+class VoterTunnel(NodeComponent):
     """The server end of the reverse tunnels from followers that cannot accept incoming connections."""
 
     def __init__(self, services: Services) -> None:
@@ -164,16 +171,16 @@ class VoterTunnel(Part):
         self._server.close()
 
 
-class FollowerTunnel(Loop):
+class FollowerTunnel(SupervisedTask):
     """A follower's reverse tunnel to a voter, which forwards requests to the follower's HTTP application."""
 
     def __init__(self, services: Services, node: str, voters: VoterConnection, http: httpx.AsyncClient) -> None:
         assert services.links.own_app is not None, "the HTTP server must be created first"
         self._client = TunnelClient(node, voters, http, services.links.own_app)
         super().__init__("channel", self._client.run, self._client.metrics)
-        services.links.channel = self._status
+        services.links.channel = self._channel_status
 
-    def _status(self) -> OwnChannel:
+    def _channel_status(self) -> OwnChannel:
         client = self._client
         return OwnChannel(client.voter, round(client.open_for_s, 1), client.answering, client.opened, client.last_error)
 
@@ -181,7 +188,7 @@ class FollowerTunnel(Loop):
         await self._client.finish_responses()
 
 
-class Scaling(Loop):
+class AutoscalerComponent(SupervisedTask):
     """Runs the autoscaler, which launches and terminates machines while this node is the leader."""
 
     def __init__(self, services: Services, scaler: Autoscaler) -> None:
@@ -190,7 +197,7 @@ class Scaling(Loop):
         services.scaling = lambda: scaler.decision
 
 
-class HistoryPart(Loop):
+class MetricsHistoryComponent(SupervisedTask):
     """Records the metrics history and derives trend alerts from it."""
 
     def __init__(self, services: Services, path: Path) -> None:
@@ -200,7 +207,7 @@ class HistoryPart(Loop):
         services.trends = lambda: recorder.alarms
 
 
-class AgentPart(Loop):
+class AgentComponent(SupervisedTask):
     """Runs this machine's agent. At shutdown, jobs are either stopped or left running for the next node process."""
 
     def __init__(self, agent: LocalAgent, shutdown: NodeShutdown, data_dir: Path) -> None:
@@ -243,7 +250,7 @@ class AgentPart(Loop):
             )
 
 
-class SshHosts(Loop):
+class SshAgentsComponent(SupervisedTask):
     """Runs the agents for SSH hosts."""
 
     def __init__(self, gateway: Gateway) -> None:

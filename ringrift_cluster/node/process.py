@@ -18,15 +18,15 @@ from executors.process import control as process_control
 from executors.storage.disk_errors import diagnose_error, find_disk_cause
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_id
+from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
 from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.disk_wait import wait_for_disk
 from ringrift_cluster.node.file_permissions import make_private
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from ringrift_cluster.node.node import Node, SetupError
-from ringrift_cluster.node.role import NodeRole, archive_log, role_at_start
+from ringrift_cluster.node.role import NodeRole, archive_raft_directory, role_at_start
 from ringrift_cluster.raft import recovery
-from ringrift_cluster.raft.errors import PortTaken, RaftError, Removed
+from ringrift_cluster.raft.errors import PortTaken, RaftError, VoterRemoved
 from ringrift_cluster.security.tls import TlsError
 from statemachine.replica import ReplicaError
 
@@ -45,7 +45,7 @@ def serve(config: NodeConfig) -> int:
     return _restart() if outcome.restart else outcome.code
 
 
-class Exit(NamedTuple):
+class NodeExitResult(NamedTuple):
     """The outcome of running a node."""
 
     code: int
@@ -53,27 +53,27 @@ class Exit(NamedTuple):
     restart: bool
 
 
-def _run_with_address(config: NodeConfig) -> Exit:
+def _run_with_address(config: NodeConfig) -> NodeExitResult:
     """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
-    has_listened = address_wait.has_listened(config, has_run=_has_run(config.data_dir))
+    has_listened = address_wait.has_bound_address_before(config, has_run=_is_data_dir_used(config.data_dir))
     try:
-        return _run(config)
+        return _run_with_disk_recovery(config)
     except (SetupError, PortTaken) as error:
         if not address_wait.is_missing_address(error.__cause__):
             raise
         if not has_listened:
-            address_wait.record_bind(config, worked=False)
+            address_wait.record_bind_result(config, worked=False)
             raise
         reason, is_raft = str(error), isinstance(error, PortTaken)
-    return Exit(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
+    return NodeExitResult(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
 
 
-def _run(config: NodeConfig) -> Exit:
+def _run_with_disk_recovery(config: NodeConfig) -> NodeExitResult:
     """Run the node until it shuts down. After a transient disk error, wait for it to clear and request a restart."""
     try:
-        with _data_dir(config), _listener(config) as listener:
-            address_wait.record_bind(config, worked=True)
-            return asyncio.run(_serve(config, listener))
+        with _lock_data_dir(config), _open_http_socket(config) as listener:
+            address_wait.record_bind_result(config, worked=True)
+            return asyncio.run(_run_across_role_changes(config, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_disk_cause(error, config.data_dir)
         if disk_error is None:
@@ -82,8 +82,8 @@ def _run(config: NodeConfig) -> Exit:
         if not disk_error.is_transient:
             raise SetupError(message) from error
     try:
-        with _listener(config) as listener:
-            return Exit(0, restart=asyncio.run(wait_for_disk(config, listener, message, disk_error)))
+        with _open_http_socket(config) as listener:
+            return NodeExitResult(0, restart=asyncio.run(wait_for_disk(config, listener, message, disk_error)))
     except OSError as error:
         raise SetupError(message) from error  # Without free file descriptors, the node cannot even wait.
 
@@ -107,7 +107,7 @@ def _restart() -> int:
 
 
 @contextlib.contextmanager
-def _data_dir(config: NodeConfig) -> Iterator[None]:
+def _lock_data_dir(config: NodeConfig) -> Iterator[None]:
     """Lock the data directory for this process, and store the node ID in it at the first start. Raises SetupError."""
     path = config.data_dir
     with contextlib.ExitStack() as stack:
@@ -116,8 +116,8 @@ def _data_dir(config: NodeConfig) -> Iterator[None]:
             lock = stack.enter_context((path / "lock").open("a+b"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             make_private(path)
-            recovery.finish(path)
-            store_id(path, config.node_id)
+            recovery.finish_interrupted_recovery(path)
+            store_node_id(path, config.node_id)
         except BlockingIOError as error:
             raise SetupError(
                 f"the data directory {path} is in use by another node process; stop it, or use a different --data-dir"
@@ -125,14 +125,14 @@ def _data_dir(config: NodeConfig) -> Iterator[None]:
         except OSError as error:
             disk_error = diagnose_error(path, error)
             message = f"the data directory {path} cannot be used: {disk_error}"
-            if disk_error.is_full or _has_run(path):
+            if disk_error.is_full or _is_data_dir_used(path):
                 raise SetupError(message) from disk_error
             # No node has used this directory before, so the path is probably wrong.
             raise SetupError(f"{message}, or use a different --data-dir") from error
         yield
 
 
-def _has_run(data_dir: Path) -> bool:
+def _is_data_dir_used(data_dir: Path) -> bool:
     """Return whether a node has used the data directory before."""
     try:
         return (data_dir / NODE_ID_FILE).is_file()
@@ -141,7 +141,7 @@ def _has_run(data_dir: Path) -> bool:
 
 
 @contextlib.contextmanager
-def _listener(config: NodeConfig) -> Iterator[socket.socket]:
+def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
     """Open the HTTP listening socket, before any other component starts. Raises SetupError."""
     family = socket.AF_INET6 if ":" in config.bind else socket.AF_INET
     # asyncio disables Nagle's algorithm only if the protocol is specified. With Nagle's algorithm, each small response
@@ -161,7 +161,7 @@ def _listener(config: NodeConfig) -> Iterator[socket.socket]:
         yield listener
 
 
-async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
+async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) -> NodeExitResult:
     """Run the node, and start it again in the new role whenever the cluster changes its role. Raises SetupError."""
     role, learner_log = role_at_start(config), None
     while True:
@@ -170,7 +170,7 @@ async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
         node = Node(config, server_socket, role, learner_log)
         try:
             code = await node.run()
-        except Removed as removed:
+        except VoterRemoved as removed:
             # This voter was removed from the cluster while it was down.
             node.shutdown.next_role, code = NodeRole.FOLLOWER, 0
             log.warning("event=voter_removed detail=%s", removed)
@@ -185,12 +185,12 @@ async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
                     f"ringrift-node: jobs still running: {shutdown.jobs_left}. The node reattaches to them at its next "
                     "start. To stop them, start the node with --stop-jobs and press Ctrl-C\n"
                 )
-            return Exit(code, shutdown.restarts)
+            return NodeExitResult(code, shutdown.restarts)
         log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.order.reason)
         role, learner_log = shutdown.next_role, node.learner_log.log
         if role is NodeRole.FOLLOWER:
             try:
-                log.warning("event=log_archived path=%s", archive_log(config.data_dir))
+                log.warning("event=log_archived path=%s", archive_raft_directory(config.data_dir))
             except OSError as error:
                 disk_error = diagnose_error(config.data_dir, error)
                 raise SetupError(

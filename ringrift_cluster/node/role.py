@@ -17,16 +17,16 @@ import msgspec
 
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.config.members import Member, SettingsError, is_loopback, join_address, voter_urls_from_state
+from ringrift_cluster.config.members import Member, SettingsError, format_host_port, is_loopback, voter_urls_from_state
 from ringrift_cluster.config.node_settings import Network
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import JournalUnused, RaftError
+from ringrift_cluster.raft.errors import JournalNeverWritten, RaftError
 from ringrift_cluster.raft.log_store import SqliteStore
 from ringrift_cluster.raft.options import WIDE, RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import ChangeRefused, Replica
 
@@ -44,7 +44,7 @@ class NodeRole(StrEnum):
 def role_at_start(config: NodeConfig) -> NodeRole:
     """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
     paths = DataDir(config.data_dir)
-    with contextlib.suppress(JournalUnused):
+    with contextlib.suppress(JournalNeverWritten):
         if paths.journal.exists():
             return NodeRole.LEARNER if _read_log_metadata(paths).get("joining") else NodeRole.VOTER
     if any(config.data_dir.glob(f"{_REMOVED}*")) or not config.is_voter:
@@ -52,7 +52,7 @@ def role_at_start(config: NodeConfig) -> NodeRole:
     return NodeRole.VOTER
 
 
-def archive_log(data_dir: Path) -> Path:
+def archive_raft_directory(data_dir: Path) -> Path:
     """Rename the Raft directory of a removed voter and return its new path. Raises OSError."""
     paths = DataDir(data_dir)
     archive = data_dir / f"{_REMOVED}{_read_log_metadata(paths).get('log_id', '')[:12]}"
@@ -72,7 +72,9 @@ def _read_log_metadata(paths: DataDir) -> dict[str, str]:
 def raft_address(config: NodeConfig) -> str:
     """Return the address at which other voters reach this node's Raft listener."""
     own_entry = next((m for m in config.voters if m.id == config.node_id), None)
-    return own_entry.raft_address if own_entry is not None else join_address(config.advertise_host, config.raft_port)
+    return (
+        own_entry.raft_address if own_entry is not None else format_host_port(config.advertise_host, config.raft_port)
+    )
 
 
 def save_voter_urls(data_dir: Path, urls: Mapping[str, str]) -> None:
@@ -112,7 +114,7 @@ def voter_urls(replica: Replica, first: Iterable[Member]) -> dict[str, str]:
     return {node: url for node, url in urls.items() if node != own_id}
 
 
-def voter_config(config: NodeConfig, tls: Tls | None, *, joins: bool) -> VoterConfig:
+def voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins: bool) -> VoterConfig:
     """Build this node's Raft configuration. If `joins` is true, the existing cluster's log defines the voters."""
     initial_voters = () if joins or config.node_id not in {m.id for m in config.voters} else config.voters
     secret = config.cluster_secret.get_secret_value().encode() if config.cluster_secret else None
@@ -122,13 +124,13 @@ def voter_config(config: NodeConfig, tls: Tls | None, *, joins: bool) -> VoterCo
         urls={m.id: m.url for m in initial_voters},
         elsewhere={m.id: m.raft_address for m in config.voters},
         data_dir=config.data_dir,
-        bind=join_address(config.bind, config.raft_port),
+        bind=format_host_port(config.bind, config.raft_port),
         secret=secret,
-        server_tls=tls.link_server if tls is not None else None,
-        client_tls=tls.link_client if tls is not None else None,
+        server_tls=tls.raft_server_context if tls is not None else None,
+        client_tls=tls.raft_client_context if tls is not None else None,
         clear_too=config.tls_transition,
         timing=WIDE if config.network is Network.WIDE else RaftTiming(),
-        limits=RaftLimits.for_snapshots(config.snapshot_every_entries),
+        limits=RaftLimits.with_snapshot_interval(config.snapshot_every_entries),
     )
 
 
@@ -136,7 +138,7 @@ def voter_config(config: NodeConfig, tls: Tls | None, *, joins: bool) -> VoterCo
 LOST_LOG_S = 10.0
 
 
-class LearnerLog:
+class LearnerReplica:
     """The Raft replica of a learner. The leader brings it up to date and then promotes the node to voter."""
 
     def __init__(self, config: NodeConfig, log: RaftReplica | None = None) -> None:
@@ -151,7 +153,7 @@ class LearnerLog:
         """Whether the cluster has promoted the node to voter."""
         return self.log is not None and self.log.is_voter
 
-    async def start(self, tls: Tls | None) -> RaftReplica:
+    async def start(self, tls: NodeTlsContexts | None) -> RaftReplica:
         """Start the Raft replica, or restart it if it has halted, creating the log if needed. Raises ChangeRefused."""
         async with self._starting:
             if self.log is None or self.log.status().halted is not None:
@@ -166,7 +168,7 @@ class LearnerLog:
         log, self.log = self.log, None
         return log
 
-    async def learn(self, follower: FollowerReplica, tls: Tls | None, *, joined: bool) -> Learner:
+    async def learn(self, follower: FollowerReplica, tls: NodeTlsContexts | None, *, joined: bool) -> Learner:
         """Check that this node can become a voter, and start its Raft replica. Raises ChangeRefused.
 
         `joined` is true if the node has only the permissions granted by a join token.
@@ -194,7 +196,7 @@ class LearnerLog:
         log = await self.start(tls)
         return Learner(raft_address(config), config.url, log.log_id)
 
-    def is_lost(self, follower: FollowerReplica, now_s: float) -> bool:
+    def is_raft_log_missing(self, follower: FollowerReplica, now_s: float) -> bool:
         """Return whether the cluster lists this node as a voter although the corresponding Raft log is missing.
 
         The condition must hold for `LOST_LOG_S`, because a follower's state may predate the removal of the voter.

@@ -16,8 +16,14 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.machine.cgroups import usable_cores
 from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
-from ringrift_cluster.projects.sizing import ProgramSpeed, choose
-from ringrift_cluster.projects.stage_trials import StageResult, TrialObserver, inputs_of, stage_output, trial_params
+from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
+from ringrift_cluster.projects.stage_trials import (
+    StageResult,
+    TrialObserver,
+    stage_input_files,
+    stage_output,
+    trial_params,
+)
 from statemachine.evaluation.samples import build_sample
 from statemachine.settings.game_configs import GameConfig
 
@@ -33,7 +39,7 @@ MAX_TRIAL_GAMES = 5_000
 MAX_STANDARD_ERRORS = 3.5
 
 
-class Abilities(Struct, frozen=True):
+class ProjectCapabilities(Struct, frozen=True):
     """The capabilities and speeds that the trial runs found."""
 
     #: Stages that passed their first trial but failed with the trained model, which would block the pipeline.
@@ -49,11 +55,11 @@ class Abilities(Struct, frozen=True):
     notes: tuple[str, ...] = ()
 
 
-class _RunError(Exception):
+class _TrialRunError(Exception):
     """A trial run failed."""
 
 
-class AbilityTrials:
+class CapabilityTrials:
     """Runs further trials of a project's commands, using the files that the first trials produced."""
 
     def __init__(
@@ -75,10 +81,13 @@ class AbilityTrials:
         self._observer = observer
         self._runs = 0
 
-    def find(self, baselines: Sequence[str]) -> Abilities:
+    def find(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
         with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
-            selfplay_future, match_future = pool.submit(self._try_selfplay), pool.submit(self._matches, baselines)
+            selfplay_future, match_future = (
+                pool.submit(self._try_selfplay),
+                pool.submit(self._try_evaluation, baselines),
+            )
             selfplay_findings, match_findings = selfplay_future.result(), match_future.result()
         return replace(
             match_findings,
@@ -88,7 +97,7 @@ class AbilityTrials:
             notes=selfplay_findings.notes + match_findings.notes,
         )
 
-    def _try_selfplay(self) -> Abilities:
+    def _try_selfplay(self) -> ProjectCapabilities:
         """Measure the speed of self-play and training, and check that self-play works with the trained model."""
         first_result, outputs = (
             self._first_results["selfplay"],
@@ -100,9 +109,9 @@ class AbilityTrials:
 
         def play(games: int) -> tuple[int, float]:
             nonlocal fixed
-            stage = self._stage("selfplay")
-            report, out = self._run(
-                stage, {"games": str(games)}, inputs_of(stage, self._project, outputs), f"{games} games"
+            stage = self._find_stage("selfplay")
+            report, out = self._run_trial(
+                stage, {"games": str(games)}, stage_input_files(stage, self._project, outputs), f"{games} games"
             )
             outputs["selfplay"] = stage_output(stage, report, out)
             played = report.counts["games"]
@@ -110,29 +119,31 @@ class AbilityTrials:
             return played, report.seconds
 
         try:
-            speed, games = measure(play, first_games, first_result.seconds)
-        except _RunError as error:
-            return self._failed("selfplay", error)
+            speed, games = measure_command_speed(play, first_games, first_result.seconds)
+        except _TrialRunError as error:
+            return self._failure_result("selfplay", error)
         notes = [f"self-play ignores the requested number of games and always plays {fixed}"] if fixed else []
         if self._ignores_seed():
             notes.append(
                 "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
                 "differs for each job, to the command and use it as the random seed"
             )
-        speeds = {"selfplay": speed, "training": self._training(outputs, first_games, games)}
-        return Abilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
+        speeds = {"selfplay": speed, "training": self._estimate_training_speed(outputs, first_games, games)}
+        return ProjectCapabilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
 
     def _ignores_seed(self) -> bool:
         """Check whether the smallest self-play trial produces an identical file with a different seed."""
-        stage = self._stage("selfplay")
+        stage = self._find_stage("selfplay")
         try:
-            report, out = self._run(stage, {}, inputs_of(stage, self._project, self._first_outputs), "another seed")
-        except _RunError:
+            report, out = self._run_trial(
+                stage, {}, stage_input_files(stage, self._project, self._first_outputs), "another seed"
+            )
+        except _TrialRunError:
             return False  # The command has already succeeded several times, so ignore this failure.
         output_file = stage_output(stage, report, out)
         return output_file.is_file() and filecmp.cmp(output_file, self._first_outputs["selfplay"], shallow=False)
 
-    def _training(self, outputs: dict[str, Path], first_games: int, games: int) -> ProgramSpeed:
+    def _estimate_training_speed(self, outputs: dict[str, Path], first_games: int, games: int) -> ProgramSpeed:
         """Estimate the combined speed of preprocessing and training from runs with two data sizes."""
         names = [stage.name for stage in self._project.stages]
         chain = self._project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
@@ -142,43 +153,45 @@ class AbilityTrials:
         seconds = 0.0
         try:
             for stage in chain:
-                report, out = self._run(stage, {}, inputs_of(stage, self._project, outputs), f"{games} games")
+                report, out = self._run_trial(
+                    stage, {}, stage_input_files(stage, self._project, outputs), f"{games} games"
+                )
                 outputs[stage.name] = stage_output(stage, report, out)
                 seconds += report.seconds
-        except _RunError:
+        except _TrialRunError:
             # The small run succeeded. If large runs fail, the pipeline reports that later.
             return ProgramSpeed(first_run_s, 0.0)
-        return _speed((first_games, first_run_s), (games, seconds))
+        return _estimate_speed((first_games, first_run_s), (games, seconds))
 
-    def _matches(self, baselines: Sequence[str]) -> Abilities:
+    def _try_evaluation(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
-        stage, initial_model = self._stage("evaluation"), self._first_outputs["initial"]
+        stage, initial_model = self._find_stage("evaluation"), self._first_outputs["initial"]
         try:
-            self._run(
+            self._run_trial(
                 stage,
                 {},
                 {"a": self._first_outputs["training"], "b": initial_model},
                 "trained model against initial model",
             )
-        except _RunError as error:
-            return self._failed("evaluation", error)
-        supported, notes = self._baselines(stage, baselines)
+        except _TrialRunError as error:
+            return self._failure_result("evaluation", error)
+        supported, notes = self._supported_baselines(stage, baselines)
         first_result = self._first_results["evaluation"]
         sample = build_sample((), ())
 
         def match(games: int) -> tuple[int, float]:
             nonlocal sample
             params = {"games": str(games), "groups": str(max(games // 2, 1))}
-            report, _ = self._run(
+            report, _ = self._run_trial(
                 stage, params, {"a": initial_model, "b": initial_model}, f"{games} games between equal players"
             )
-            assert report.match is not None  # `_run` rejects an evaluation without a match result.
+            assert report.match is not None  # `_run_trial` rejects an evaluation without a match result.
             sample = build_sample(report.match.tally, report.match.histogram)
             return sum(t.games for t in report.match.tally), report.seconds
 
-        with suppress(_RunError):
-            speed, _ = measure(match, 2, first_result.seconds)
-            expected, games = sample.expected(0.0), sample.count
+        with suppress(_TrialRunError):
+            speed, _ = measure_command_speed(match, 2, first_result.seconds)
+            expected, games = sample.expected_score(0.0), sample.count
             fits = (
                 abs(sample.mean - expected) <= MAX_STANDARD_ERRORS * (expected * (1 - expected) / max(games, 1)) ** 0.5
             )
@@ -189,12 +202,14 @@ class AbilityTrials:
                     "gating match first plays against itself"
                 )
                 notes = (*notes, note)
-            return Abilities(speeds={"evaluation": speed}, baselines=supported, seats_fit=fits, notes=notes)
-        return Abilities(
+            return ProjectCapabilities(speeds={"evaluation": speed}, baselines=supported, seats_fit=fits, notes=notes)
+        return ProjectCapabilities(
             speeds={"evaluation": ProgramSpeed(0.0, first_result.seconds / 2)}, baselines=supported, notes=notes
         )
 
-    def _baselines(self, stage: ProjectStage, baselines: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    def _supported_baselines(
+        self, stage: ProjectStage, baselines: Sequence[str]
+    ) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the baselines that the evaluation supports, and notes about the unsupported ones."""
         supported, notes = [], []
         for baseline in baselines:
@@ -219,19 +234,19 @@ class AbilityTrials:
     def _baseline_error(self, stage: ProjectStage, baseline: str) -> str:
         try:
             params = {"participant_b": baseline, "b": baseline}
-            self._run(stage, params, {"a": self._first_outputs["initial"]}, f"a model against {baseline!r}")
-        except _RunError as error:
+            self._run_trial(stage, params, {"a": self._first_outputs["initial"]}, f"a model against {baseline!r}")
+        except _TrialRunError as error:
             return str(error)
         return ""
 
-    def _failed(self, stage: str, error: _RunError) -> Abilities:
+    def _failure_result(self, stage: str, error: _TrialRunError) -> ProjectCapabilities:
         problem = f"the command works with the initial model but fails with the trained model: {error}"
-        return Abilities(failed=(replace(self._first_results[stage], problem=problem),))
+        return ProjectCapabilities(failed=(replace(self._first_results[stage], problem=problem),))
 
-    def _stage(self, name: str) -> ProjectStage:
+    def _find_stage(self, name: str) -> ProjectStage:
         return next(stage for stage in self._project.stages if stage.name == name)
 
-    def _run(
+    def _run_trial(
         self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
     ) -> tuple[Report, Path]:
         """Run an additional trial of a stage. Raises _RunError."""
@@ -244,23 +259,23 @@ class AbilityTrials:
             trial = Trial(self._place / f"more-{self._runs}-{stage.name}", program, params, inputs, config=self._key)
             report = trial.run(interrupted=self._interrupted)
         except (TrialError, OSError) as error:
-            raise _RunError(str(error)) from error
+            raise _TrialRunError(str(error)) from error
         if report.verdict != "completed":
-            raise _RunError(report.error or f"the trial's outcome was {report.verdict}")
+            raise _TrialRunError(report.error or f"the trial's outcome was {report.verdict}")
         if stage.name == "evaluation" and report.match is None:
-            raise _RunError("the command did not report a match result")
+            raise _TrialRunError("the command did not report a match result")
         return report, trial.folder.out
 
 
-def fit_project(
-    project: Project, abilities: Abilities, jobs: int, players: int, existing_config: GameConfig | None
+def adapt_project_pipeline(
+    project: Project, abilities: ProjectCapabilities, jobs: int, players: int, existing_config: GameConfig | None
 ) -> Project:
     """Return the project with its pipeline sized for `jobs` concurrent jobs, and unsupported features disabled.
 
     Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
     """
     speeds = abilities.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0))
-    sizes: dict[str, dict[str, Any]] = {**choose(speeds, jobs, players)}
+    sizes: dict[str, dict[str, Any]] = {**choose_pipeline_sizes(speeds, jobs, players)}
     sizes["gate"]["harness"] = "evaluation"
     if abilities.fixed_games:
         sizes["selfplay"] |= {"games_per_job": abilities.fixed_games, "job_ms": 0}
@@ -282,7 +297,9 @@ def fit_project(
     return replace(project, loop=loop, stages=stages)
 
 
-def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float) -> tuple[ProgramSpeed, int]:
+def measure_command_speed(
+    run: Callable[[int], tuple[int, float]], games: int, seconds: float
+) -> tuple[ProgramSpeed, int]:
     """Measure a command's speed, and return it with the number of games in the largest run.
 
     `games` and `seconds` describe the smallest run. `run` plays about the requested number of games, and returns the
@@ -303,10 +320,10 @@ def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float)
         total_s += last[1]
         if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
-    return _speed(smallest, last), last[0]
+    return _estimate_speed(smallest, last), last[0]
 
 
-def _speed(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
+def _estimate_speed(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
     if large[0] <= small[0]:
         return ProgramSpeed(0.0, small[1] / max(small[0], 1))
     game_s = max(large[1] - small[1], 0.0) / (large[0] - small[0])

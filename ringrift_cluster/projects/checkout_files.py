@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
-from executors.storage.packed_tree import points_outside
+from executors.storage.packed_tree import link_escapes_root
 from executors.text import files as text_files
 from ringrift_cluster.projects import packing_rules
 from ringrift_cluster.projects.manifest import BadProject
@@ -50,8 +50,8 @@ def find(root: Path) -> CheckoutFiles:
     in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
     listed = list(_list_git_files(root)) if in_git else []
     if uses_git := bool(listed):
-        commit = _git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
-        clean = not _git(root, "status", "--porcelain", "--", ".")
+        commit = _run_git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
+        clean = not _run_git(root, "status", "--porcelain", "--", ".")
         tracked = set(_list_git_files(root, untracked=False))
     else:  # This includes a directory that is ignored by an enclosing repository.
         listed, commit, clean, tracked = list(_walk_files(root)), "", True, set()
@@ -60,7 +60,7 @@ def find(root: Path) -> CheckoutFiles:
     # Git lists a file with a merge conflict three times.
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
-    outward = tuple(path for path in paths if (root / path).is_symlink() and points_outside(root, root / path))
+    outward = tuple(path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path))
     paths = [path for path in paths if path not in outward]
     _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
     paths, secrets = packing_rules.without_secrets(root, paths, tracked, rules)
@@ -73,7 +73,9 @@ def find(root: Path) -> CheckoutFiles:
 def resolve_commit(folder: Path, name: str) -> str:
     """Resolve a branch, tag or other Git revision to a commit hash. Return an empty string if it does not exist."""
     try:
-        return _git(folder, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", may_fail=True)
+        return _run_git(
+            folder, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", may_fail=True
+        )
     except BadProject:
         return ""
 
@@ -85,7 +87,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
         if untracked
         else []
     )
-    output = _git(root, "ls-files", "-z", "--cached", *untracked_options)
+    output = _run_git(root, "ls-files", "-z", "--cached", *untracked_options)
     for path in filter(None, output.split("\0")):
         full_path = root / path
         if full_path.is_symlink() or full_path.is_file():
@@ -96,7 +98,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
             yield f"{path.rstrip('/')}/"
 
 
-def _git(root: Path, *arguments: str, may_fail: bool = False) -> str:
+def _run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     """Run a Git command and return its output. Raises BadProject."""
     env = {name: value for name, value in os.environ.items() if name not in _GIT_HOOK_VARIABLES}
     try:
@@ -121,7 +123,7 @@ def _walk_files(root: Path) -> Iterator[str]:
     ]
 
     def stays(path: PurePosixPath) -> bool:
-        return packing_rules.matches(path, patterns)
+        return packing_rules.path_matches_pattern(path, patterns)
 
     for folder, folders, names in os.walk(root):
         relative_dir = PurePosixPath(folder).relative_to(root)

@@ -11,11 +11,11 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.jobs.project_build import BuildFailed, build, in_tree
-from executors.jobs.templates import list_prefixes
+from executors.jobs.project_build import BuildFailed, run_build_commands, template_in_built_tree
+from executors.jobs.templates import input_list_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
-from executors.storage.packed_tree import BadTree
+from executors.storage.packed_tree import TreeArchiveError
 from ringrift_cluster.projects import checkout_files, packing_rules
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
@@ -40,7 +40,7 @@ def pack(project: Project, place: Path) -> PackedVersion:
         files = checkout_files.find(project.checkout)
         with archive.open("wb") as file:
             packed_tree.pack(project.checkout, files.paths, file)
-    except BadTree as error:
+    except TreeArchiveError as error:
         raise BadProject(f"{error}; add it to .gitignore, or register the project with --in-place") from error
     except OSError as error:
         raise BadProject(f"cannot pack the files in {project.checkout}: {error}") from error
@@ -50,7 +50,7 @@ def pack(project: Project, place: Path) -> PackedVersion:
         clean=files.clean,
         packed_at_ms=time.time_ns() // 1_000_000,
         build=project.build.commands,
-        python=project.build.built_python(),
+        python=project.build.built_interpreter_path(),
         stages=sha256_of(manifest_file)[:16] if (manifest_file := project.checkout / FILE).is_file() else "",
     )
     notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
@@ -65,19 +65,21 @@ def unpack(project: Project, packed: PackedVersion, place: Path) -> Project:
     """Unpack and build a code version in `place`, and return the project as a node sees it. Raises BadProject."""
     folder, version = place / project.checkout.name, packed.version
     try:
-        make(packed.file, version, folder)
+        unpack_and_build(packed.file, version, folder)
     except BadProject as error:
         raise BadProject(f"{unpacked_file_hint(str(error), project.checkout, folder)}{error}") from error
-    stages = tuple(replace(stage, program=in_tree(stage.program, version, folder)) for stage in project.stages)
+    stages = tuple(
+        replace(stage, program=template_in_built_tree(stage.program, version, folder)) for stage in project.stages
+    )
     return replace(project, checkout=folder, stages=stages)
 
 
-def make(packed: Path, version: ProjectVersion, folder: Path) -> None:
+def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> None:
     """Unpack a code version into a new directory and build it. Raises BadProject."""
     try:
         packed_tree.unpack(packed, folder)
-        build(folder, version.build, folder.with_name("build.log"), os.environ)
-    except (BadTree, BuildFailed, OSError) as error:
+        run_build_commands(folder, version.build, folder.with_name("build.log"), os.environ)
+    except (TreeArchiveError, BuildFailed, OSError) as error:
         raise BadProject(str(error)) from error
     if version.python and not os.access(folder / version.python, os.X_OK):
         raise BadProject(
@@ -100,7 +102,7 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
     programs = {stage.name: stage.program for stage in project.stages}
 
     def told(stage: StageResult) -> str:
-        prefixes = list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
+        prefixes = input_list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
         hints = [
             f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
             for prefix in prefixes
@@ -110,11 +112,11 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
     return [replace(stage, problem=told(stage)) if stage.problem else stage for stage in stages]
 
 
-def placed(program: Template, project: Project) -> Template:
+def template_for_version(program: Template, project: Project) -> Template:
     """Return the job template, changed to run in the selected code version if the project's code is distributed."""
     if not project.travels:
         return program
-    built_python = project.build.built_python()
+    built_python = project.build.built_interpreter_path()
     defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
     return replace(program, tree="", project=project.travels, defaults=defaults)
 

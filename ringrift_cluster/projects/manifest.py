@@ -52,7 +52,7 @@ from msgspec.structs import replace
 
 from executors.jobs import templates
 from executors.text import files as text_files
-from executors.text.suggestions import known_names, similar
+from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.protocol.decoding import decode_setting, describe_error
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
@@ -92,7 +92,7 @@ class BadProject(Exception):  # noqa: N818
     """A project or its `ringrift.toml` is missing or invalid."""
 
 
-class NoProject(BadProject):
+class ProjectNotFound(BadProject):
     """The project directory does not exist, or does not define any stages."""
 
 
@@ -124,7 +124,7 @@ class ProjectStage(Struct, frozen=True):
     trial: dict[str, str]
 
 
-class Build(Struct, frozen=True, forbid_unknown_fields=True):
+class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
     """The build commands that each machine runs in a code version before the version's first job."""
 
     run: str | tuple[str, ...] = ()
@@ -135,7 +135,7 @@ class Build(Struct, frozen=True, forbid_unknown_fields=True):
     def commands(self) -> tuple[str, ...]:
         return (self.run,) if isinstance(self.run, str) else self.run
 
-    def built_python(self) -> str:
+    def built_interpreter_path(self) -> str:
         """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
         environments = [match[1] or ".venv" for command in self.commands for match in _ENVIRONMENT.finditer(command)]
         python = PurePosixPath(self.python or (f"{environments[-1]}/bin/python" if environments else ""))
@@ -152,12 +152,12 @@ class Project(Struct, frozen=True):
     #: The stages in pipeline order.
     stages: tuple[ProjectStage, ...]
     loop: dict[str, dict[str, Any]]
-    build: Build = Build()
+    build: BuildCommands = BuildCommands()
     #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
     travels: str = ""
 
 
-class _Stage(Struct, frozen=True):
+class _StageFields(Struct, frozen=True):
     """The fields of a stage's table that are not job template fields."""
 
     run: str = ""
@@ -174,10 +174,10 @@ class _ProjectFile(Struct, frozen=True):
     files: tuple[str, ...] = ()
     loop: dict[str, dict[str, Any]] = {}
     loop_on_cpu: dict[str, dict[str, Any]] = {}
-    build: Build = Build()
+    build: BuildCommands = BuildCommands()
 
 
-def find(checkout: Path, python: str, gpus: bool = False) -> Project:
+def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
     """Load a project from its `ringrift.toml`, or from the built-in one for a RingRift checkout. Raises BadProject."""
     return read(*_locate_manifest(checkout), python, gpus)
 
@@ -185,15 +185,15 @@ def find(checkout: Path, python: str, gpus: bool = False) -> Project:
 def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
     """Return the project's `ringrift.toml` and the directory in which its commands run. Raises BadProject."""
     if not checkout.is_dir():
-        raise NoProject(f"the directory {checkout} does not exist")
+        raise ProjectNotFound(f"the directory {checkout} does not exist")
     if (project_file := checkout / FILE).is_file():
         return project_file, checkout
     builtin_file = _HERE / FILE
-    files = _table(builtin_file).get("files", ())
+    files = _read_toml(builtin_file).get("files", ())
     for directory in (checkout, checkout / "ai-service"):
         if all((directory / file).is_file() for file in files):
             return builtin_file, directory
-    raise NoProject(
+    raise ProjectNotFound(
         f"{checkout} has no {FILE} to define its stages, and is not a RingRift checkout; create the file as shown "
         "in the README, or run `ringrift-node workload adopt` in a terminal to create it interactively"
     )
@@ -205,10 +205,10 @@ def builtin_template(name: str) -> Template:
     if not path.is_file():
         available = ", ".join(sorted(file.stem for file in TEMPLATES.glob("*.json")))
         raise BadProject(f"unknown built-in template {name!r}; available templates: {available}")
-    return _template(name, Raw(path.read_bytes()))
+    return _decode_template(name, Raw(path.read_bytes()))
 
 
-def placed(template: Template, checkout: Path, python: str) -> Template:
+def template_for_checkout(template: Template, checkout: Path, python: str) -> Template:
     """Return the template, changed to run in copies of the given checkout with the given interpreter."""
     defaults = {**template.defaults, "python": python} if python else template.defaults
     return replace(template, tree=str(checkout), defaults=defaults)
@@ -216,15 +216,18 @@ def placed(template: Template, checkout: Path, python: str) -> Template:
 
 def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     """Parse and validate a project's `ringrift.toml`. Raises BadProject."""
-    tables = _table(file)
+    tables = _read_toml(file)
     top_level_fields = _ProjectFile.__struct_fields__
     programs = {name: table for name, table in tables.items() if name not in top_level_fields}
     if unknown_field := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
         raise BadProject(
-            f"{file} has an unknown top-level field {unknown_field!r}{known_names(unknown_field, top_level_fields)}"
+
+                f"{file} has an unknown top-level field {unknown_field!r}"
+                f"{known_names_hint(unknown_field, top_level_fields)}"
+
         )
     if missing := next((name for name in STAGES if name not in programs), ""):
-        close_names = similar(missing, programs.keys() - {*STAGES}, most=1)
+        close_names = find_similar_names(missing, programs.keys() - {*STAGES}, most=1)
         suggestion = "".join(f" ([{name}] may be a misspelling of it)" for name in close_names)
         needed = ", ".join(f"[{name}]" for name in STAGES)
         raise BadProject(f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}")
@@ -232,8 +235,8 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
         project_file = _convert(tables, _ProjectFile, "")
-        project_file.build.built_python()
-        stages = [_stage(name, programs[name], checkout, python, gpus) for name in names]
+        project_file.build.built_interpreter_path()
+        stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
                 _check_placeholders(stage, steps)
@@ -245,9 +248,9 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     return Project(checkout, gpus, project_file.configs, tuple(stages), loop_settings, project_file.build)
 
 
-def check(name: str, table: Mapping[str, Any], checkout: Path) -> None:
+def validate_stage_table(name: str, table: Mapping[str, Any], checkout: Path) -> None:
     """Validate a stage's table. Raises BadProject or ValueError."""
-    _check_placeholders(_stage(name, table, checkout, "", gpus=False), ())
+    _check_placeholders(_build_stage(name, table, checkout, "", gpus=False), ())
 
 
 def _check_placeholders(stage: ProjectStage, steps: Sequence[str]) -> None:
@@ -259,16 +262,16 @@ def _check_placeholders(stage: ProjectStage, steps: Sequence[str]) -> None:
     available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
     if stage.name not in STAGE_PLACEHOLDERS or stage.name == "training":
         available.add(input_name)
-    placeholders = {*templates.parameters(stage.program), *templates.list_prefixes(stage.program)} - {
+    placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)} - {
         *templates.BUILT_IN
     }
     for name in sorted(placeholders - available):
         if input_name not in available or not (input_name.startswith(name) or name.startswith(f"{input_name}-")):
-            choices = known_names(name, sorted(available))
+            choices = known_names_hint(name, sorted(available))
             raise ValueError(f"[{stage.name}] uses {{{name}}}, which is not available in this stage{choices}")
 
 
-def game_config(project: Project, key: str) -> GameConfig:
+def build_game_config(project: Project, key: str) -> GameConfig:
     """Build the config/KEY setting from a project's stages. Raises BadProject."""
     stages = {
         stage.name: {
@@ -319,10 +322,10 @@ def with_unique_template_names(project: Project, others: Collection[str], first:
     return replace(project, stages=tuple(map(named, project.stages)))
 
 
-def _table(file: Path) -> dict[str, Any]:
+def _read_toml(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(text_files.read(file))
-    except (OSError, text_files.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
+    except (OSError, text_files.InvalidTextError, tomllib.TOMLDecodeError, RecursionError) as error:
         hint = "; put all fields of a table under a single header" if str(error).startswith("Cannot declare") else ""
         raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
@@ -335,20 +338,20 @@ def _convert(table: Mapping[str, Any], kind: type[T], name: str) -> T:
         raise ValueError(describe_error(error, kind, root=name)) from error
 
 
-def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
+def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
     """Build a stage from its table in `ringrift.toml`. Raises ValueError or BadProject."""
     fields = (
-        *_Stage.__struct_fields__,
+        *_StageFields.__struct_fields__,
         *(entry for entry in Template.__struct_fields__ if entry not in ("argv", "tree")),
     )
     if unknown_name := next((field for field in table if field not in fields), ""):
-        raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names(unknown_name, fields)}")
-    stage_fields = _convert(table, _Stage, name)
+        raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names_hint(unknown_name, fields)}")
+    stage_fields = _convert(table, _StageFields, name)
     if bool(stage_fields.run) == bool(stage_fields.template):
-        choices = known_names(name, (*STAGES, "loop", "loop_on_cpu"))
+        choices = known_names_hint(name, (*STAGES, "loop", "loop_on_cpu"))
         hint = "" if name in STAGES else f". This section is read as a preprocessing stage{choices}"
         raise ValueError(f"[{name}] must set exactly one of `run` (a command) and `template` (a built-in one){hint}")
-    template_fields = {k: v for k, v in table.items() if k not in _Stage.__struct_fields__}
+    template_fields = {k: v for k, v in table.items() if k not in _StageFields.__struct_fields__}
     if stage_fields.template:
         setting = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
         base = msgspec.to_builtins(builtin_template(setting))
@@ -358,7 +361,7 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
             for name in ("env", "defaults")
             if isinstance(template_fields.get(name), dict)
         }
-        program = _template(setting, {**base, **template_fields, **added})
+        program = _decode_template(setting, {**base, **template_fields, **added})
     else:
         try:
             words = shlex.split(stage_fields.run)
@@ -366,27 +369,27 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
             raise ValueError(f"[{name}] has an invalid command line in `run`: {error}") from error
         argv = ["{python}" if n == 0 and word in ("python", "python3") else word for n, word in enumerate(words)]
         setting = f"{checkout.name.lower()}-{name}"
-        program = _template(
+        program = _decode_template(
             setting, {"cwd": "{tree}", **REQUIRED_OUTPUTS.get(name, {}), **template_fields, "argv": argv}
         )
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
-    used_params = templates.parameters(program)
+    used_params = templates.used_parameter_names(program)
     for unknown_name in [
         entry for entry in (*params, *stage_fields.trial) if stage_fields.template and entry not in used_params
     ]:
-        if suggestions := similar(unknown_name, used_params, most=1, least=0.8):
+        if suggestions := find_similar_names(unknown_name, used_params, most=1, least=0.8):
             raise ValueError(
                 f"[{name}] sets the parameter `{unknown_name}`, which its command does not use; "
                 f"did you mean {suggestions[0]}?"
             )
     texts = [{k: str(v) for k, v in entry.items()} for entry in (params, stage_fields.trial)]
-    program = placed(program, checkout, python)
+    program = template_for_checkout(program, checkout, python)
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
     return ProjectStage(name, setting, program, *texts)
 
 
-def _template(name: str, value: object) -> Template:
+def _decode_template(name: str, value: object) -> Template:
     decoded = decode_setting(f"template/{name}", msgspec.json.encode(value).decode())
     assert isinstance(decoded, Template)  # Guaranteed by the "template/" prefix.
     return decoded

@@ -32,7 +32,7 @@ ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 MAX_LISTED_PATHS = 20
 
 
-class Rules(Struct, frozen=True):
+class IgnoreRules(Struct, frozen=True):
     """The content of `.ringriftignore`."""
 
     #: Patterns of the files and directories to exclude.
@@ -41,12 +41,12 @@ class Rules(Struct, frozen=True):
     forced: frozenset[str] = frozenset()
 
 
-def read(root: Path) -> Rules:
+def read(root: Path) -> IgnoreRules:
     """Read the `.ringriftignore` of a checkout, if it has one. Raises BadProject."""
     file = root / FILE
     try:
         lines = text_files.read(file).splitlines() if file.exists() else []
-    except (OSError, text_files.BadText) as error:
+    except (OSError, text_files.InvalidTextError) as error:
         raise BadProject(f"{file} cannot be read: {error}") from error
     ignored: list[str] = []
     forced: set[str] = set()
@@ -57,17 +57,17 @@ def read(root: Path) -> Rules:
         parts = PurePosixPath(pattern.lstrip("/")).parts
         if not parts or ".." in parts or any("**" in part and part != "**" for part in parts):
             raise BadProject(f"line {number} of {file} is {line!r}; expected a path or pattern inside the checkout")
-        for path in _spellings("/".join(parts)):
+        for path in _unicode_variants("/".join(parts)):
             if line.startswith("!"):
-                forced.update(_files_at(root, path))
+                forced.update(_files_matching(root, path))
             else:
                 ignored.append(f"/{path}" if "/" in pattern else path)
                 if path.startswith("**/"):
                     ignored.append(path.removeprefix("**"))  # `**/` also matches no directory at all
-    return Rules(tuple(ignored), frozenset(forced))
+    return IgnoreRules(tuple(ignored), frozenset(forced))
 
 
-def _spellings(pattern: str) -> list[str]:
+def _unicode_variants(pattern: str) -> list[str]:
     """Return the forms in which the file system may report a name with non-ASCII letters.
 
     macOS may store accents decomposed, and a locale that is not UTF-8 decodes the bytes of a name differently.
@@ -76,7 +76,7 @@ def _spellings(pattern: str) -> list[str]:
     return sorted(forms | {os.fsdecode(form.encode()) for form in forms})
 
 
-def _files_at(root: Path, pattern: str) -> Iterator[str]:
+def _files_matching(root: Path, pattern: str) -> Iterator[str]:
     """Yield the files that match a pattern, and those in matching directories."""
     for match in root.glob(pattern):
         for file in match.rglob("*") if match.is_dir() and not match.is_symlink() else (match,):
@@ -86,7 +86,7 @@ def _files_at(root: Path, pattern: str) -> Iterator[str]:
                 yield str(path)
 
 
-def matches(path: PurePosixPath, patterns: Iterable[str]) -> bool:
+def path_matches_pattern(path: PurePosixPath, patterns: Iterable[str]) -> bool:
     """Match a pattern with a slash against the whole path, and any other against the last component."""
     return any(
         fnmatchcase(str(path), pattern.lstrip("/")) if "/" in pattern else fnmatchcase(path.name, pattern)
@@ -94,12 +94,14 @@ def matches(path: PurePosixPath, patterns: Iterable[str]) -> bool:
     )
 
 
-def without_ignored(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
+def without_ignored(
+    root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules
+) -> tuple[list[str], list[str]]:
     """Filter out ignored paths and untracked virtual environments. Return the remaining paths and notices."""
 
     @cache
     def is_ignored(path: PurePosixPath) -> bool:
-        return bool(path.parts) and (matches(path, rules.ignored) or is_ignored(path.parent))
+        return bool(path.parts) and (path_matches_pattern(path, rules.ignored) or is_ignored(path.parent))
 
     @cache
     def environment_of(folder: PurePosixPath) -> str:
@@ -126,21 +128,27 @@ def without_ignored(root: Path, paths: Sequence[str], tracked: Set[str], rules: 
     return packed, sorted(notices)
 
 
-def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
+def without_secrets(
+    root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules
+) -> tuple[list[str], list[str]]:
     """Remove untracked secrets. Return the remaining paths and notices. Raises BadProject and OSError."""
     # Git does not record read permissions, so they do not indicate whether a tracked file is a secret.
-    private = secret_files.deliberately_private(root, paths) - tracked
+    private = secret_files.owner_only_files(root, paths) - tracked
     packed, refused = [], []
     left_out: dict[str, list[str]] = defaultdict(list)
     exposed: dict[str, list[str]] = defaultdict(list)
     for path in paths:
-        content = secret_files.by_content(root / path)
-        reason = content or secret_files.by_name(path) or ("is readable only by its owner" if path in private else "")
+        content = secret_files.detect_secret_by_content(root / path)
+        reason = (
+            content
+            or secret_files.detect_secret_by_name(path)
+            or ("is readable only by its owner" if path in private else "")
+        )
         if not reason:
             packed.append(path)
         elif path not in tracked and path not in rules.forced:
             left_out[reason].append(path)
-        elif content and path not in rules.forced and not _is_fixture(path):
+        elif content and path not in rules.forced and not _is_test_fixture(path):
             refused.append(f"{path} {content}")
         else:
             packed.append(path)
@@ -161,7 +169,7 @@ def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: 
     return packed, notices
 
 
-def _is_fixture(path: str) -> bool:
+def _is_test_fixture(path: str) -> bool:
     *folders, name = PurePosixPath(path.lower()).parts
     return name.startswith("test_") or not FIXTURE_FOLDERS.isdisjoint(folders)
 

@@ -35,7 +35,7 @@ _CHUNK_BYTES, _OVERLAP_BYTES = 1024 * 1024, 4096
 _READ_BY_OTHERS = 0o044
 
 
-def by_content(file: Path) -> str:
+def detect_secret_by_content(file: Path) -> str:
     """Describe the private key or cluster token in a file; return "" if there is none. Raises OSError."""
     if file.is_symlink():
         return ""  # Only the link is packed, not its target.
@@ -51,7 +51,7 @@ def by_content(file: Path) -> str:
     return ""
 
 
-def by_name(path: str) -> str:
+def detect_secret_by_name(path: str) -> str:
     """Describe the kind of secret that a file of this name usually holds; return "" for other names."""
     *folders, name = PurePosixPath(path.lower()).parts
     if _TEMPLATE_MARKS.intersection(re.split(r"[._-]", name)):
@@ -63,7 +63,7 @@ def by_name(path: str) -> str:
     return ""
 
 
-def deliberately_private(root: Path, paths: Sequence[str]) -> set[str]:
+def owner_only_files(root: Path, paths: Sequence[str]) -> set[str]:
     """Return the files that only their owner can read, unless such permissions are the default, as with umask 077."""
     umask = os.umask(0o077)
     os.umask(umask)

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from ringrift_cluster.projects.capabilities import Abilities
+from ringrift_cluster.projects.capabilities import ProjectCapabilities
 from ringrift_cluster.projects.manifest import checkout_hash
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.settings import codec as settings_codec
@@ -26,7 +26,7 @@ MAX_PROJECT_NAME_LENGTH = settings_codec.MAX_KEY - 5
 Settings = Mapping[str, SettingView]
 
 
-def projects(settings: Settings) -> dict[str, ProjectVersions]:
+def distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects whose code is distributed to the nodes, by name."""
     return {
         name.removeprefix("project/"): msgspec.json.decode(setting.value, type=ProjectVersions)
@@ -37,21 +37,21 @@ def projects(settings: Settings) -> dict[str, ProjectVersions]:
 
 def selected_version(settings: Settings, project: str) -> ProjectVersion | None:
     """Return the code version that a project's new jobs run, or None for a new project."""
-    versions = projects(settings).get(project)
+    versions = distributed_projects(settings).get(project)
     return versions.find(versions.selected) if versions else None
 
 
 def project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
-    registered = projects(settings)
+    registered = distributed_projects(settings)
     existing_name = next((name for name, versions in registered.items() if versions.checkout == str(checkout)), "")
     name = checkout.name.lower()[:MAX_PROJECT_NAME_LENGTH]
     return existing_name or (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
 
 
-def first_checkout(settings: Settings, project: str, checkout: Path) -> Path:
+def original_checkout_path(settings: Settings, project: str, checkout: Path) -> Path:
     """Return the checkout from which a project was first registered, or `checkout` for a new project."""
-    versions = projects(settings).get(project)
+    versions = distributed_projects(settings).get(project)
     return Path(versions.checkout) if versions is not None and versions.checkout else checkout
 
 
@@ -91,12 +91,18 @@ def templates_of_others(settings: Settings, own: Collection[str], keys: Collecti
     }
 
 
-def find(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
+def find_changed_settings(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
     """Return the settings that differ from `wanted`, each with its field differences (empty for a new setting)."""
     changes: dict[str, list[str]] = {}
     for name, value in wanted.items():
         differing = (
-            list(_differences(_fields(name, settings[name].value), _fields(name, value))) if name in settings else []
+            list(
+                _describe_field_differences(
+                    _decode_setting_fields(name, settings[name].value), _decode_setting_fields(name, value)
+                )
+            )
+            if name in settings
+            else []
         )
         if differing or name not in settings:
             changes[name] = differing
@@ -110,7 +116,7 @@ def registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameC
     return config if config and config.initial.template == wanted.initial.template else None
 
 
-def stored_abilities(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, Abilities]:
+def stored_capabilities(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, ProjectCapabilities]:
     """Reconstruct the capabilities that were detected when the given configs were last registered."""
     template_settings = {
         key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
@@ -120,7 +126,7 @@ def stored_abilities(settings: Settings, configs: Mapping[str, GameConfig | None
         for key, setting in template_settings.items()
     }
     return {
-        key: Abilities(baselines=config.gate.baselines, seats_fit=seats[key] is not None)
+        key: ProjectCapabilities(baselines=config.gate.baselines, seats_fit=seats[key] is not None)
         for key, config in configs.items()
         if config
     }
@@ -152,8 +158,8 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
         extended = replace(
             old,
             steps=_with_new_steps(old.steps, new.steps, settings),
-            show=new.show if _is_new(new.show, settings) else old.show,
-            play=new.play if _is_new(new.play, settings) else old.play,
+            show=new.show if _is_new_stage(new.show, settings) else old.show,
+            play=new.play if _is_new_stage(new.play, settings) else old.play,
         )
         if extended != old:
             extended_settings[name] = replace(setting, value=Raw(settings_codec.encode(extended).encode()))
@@ -167,24 +173,24 @@ def _with_new_steps(current: Collection[Step], wanted: Collection[Step], setting
         names = [existing.name for existing in steps]
         if step.name in names:
             position = names.index(step.name) + 1
-        elif _is_new(step.stage, settings):
+        elif _is_new_stage(step.stage, settings):
             steps.insert(position, step)
             position += 1
     return tuple(steps)
 
 
-def _is_new(stage: Stage | None, settings: Settings) -> bool:
+def _is_new_stage(stage: Stage | None, settings: Settings) -> bool:
     return stage is not None and f"template/{stage.template}" not in settings
 
 
-def _fields(name: str, value: Raw) -> object:
+def _decode_setting_fields(name: str, value: Raw) -> object:
     return msgspec.to_builtins(settings_codec.decode(name, bytes(value).decode()))
 
 
-def _differences(old: object, new: object, path: str = "") -> Iterator[str]:
+def _describe_field_differences(old: object, new: object, path: str = "") -> Iterator[str]:
     """Yield a line for each field that differs, with the cluster's value and the project's value."""
     if isinstance(old, dict) and isinstance(new, dict):
         for name in sorted({*old, *new}):
-            yield from _differences(old.get(name), new.get(name), f"{path}.{name}".lstrip("."))
+            yield from _describe_field_differences(old.get(name), new.get(name), f"{path}.{name}".lstrip("."))
     elif old != new:
         yield f"{path}: {msgspec.json.encode(old).decode()}, but the project sets {msgspec.json.encode(new).decode()}"

@@ -32,20 +32,22 @@ class ProgramSpeed(Struct, frozen=True):
     start_s: float
     game_s: float
 
-    def games_in(self, seconds: float) -> float:
+    def games_within_seconds(self, seconds: float) -> float:
         return max(seconds - self.start_s, 0.0) / max(self.game_s, 1e-6)
 
 
-def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
+def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
     """Return config/KEY fields for `jobs` concurrent jobs and the speeds of self-play, training and evaluation."""
     play, train, match = (speeds[name] for name in ("selfplay", "training", "evaluation"))
     job_s = min(max(JOB_S, MIN_JOB_TO_STARTUP_RATIO * play.start_s, jobs / MAX_COMPLETIONS_PER_S), MAX_JOB_S)
     round_s = max(ROUND_S, 2 * job_s, MIN_JOB_TO_STARTUP_RATIO * train.start_s)
-    games_between = _rounded(min(max(jobs * play.games_in(round_s), MIN_TRAINING_GAMES), jobs * MAX_GAMES_PER_JOB))
+    games_between = _round_up_games(
+        min(max(jobs * play.games_within_seconds(round_s), MIN_TRAINING_GAMES), jobs * MAX_GAMES_PER_JOB)
+    )
     # The training window holds as many games as training reads in the time of one round, up to 10 rounds' worth.
-    window = _rounded(min(max(train.games_in(round_s), games_between), 10 * games_between))
+    window = _round_up_games(min(max(train.games_within_seconds(round_s), games_between), 10 * games_between))
     group_size = 2 if players == 2 else 2 * players
-    min_games = min(max(jobs * match.games_in(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES)
+    min_games = min(max(jobs * match.games_within_seconds(round_s / 2), MIN_GATE_FLOOR_GAMES), MAX_GATE_FLOOR_GAMES)
     groups = math.ceil(min_games / group_size)
     # Split a gating match into two jobs, or more if that saves time.
     job_count = min(
@@ -54,7 +56,7 @@ def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> d
     min_games = groups * group_size
     return {
         "selfplay": {
-            "games_per_job": max(min(int(play.games_in(job_s)), games_between), 1),
+            "games_per_job": max(min(int(play.games_within_seconds(job_s)), games_between), 1),
             "job_ms": int(job_s) * 1_000,
             "ahead_games": 2 * games_between,
         },
@@ -79,7 +81,7 @@ def describe_sizes(config: GameConfig) -> str:
     )
 
 
-def _rounded(games: float) -> int:
+def _round_up_games(games: float) -> int:
     """Round a number of games up to two significant digits."""
     unit = int(10 ** max(len(str(int(games))) - 2, 0))
     return math.ceil(games / unit) * unit

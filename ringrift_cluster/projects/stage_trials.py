@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.interactive import show
-from executors.agent.interactive.engine_process import GameProgram
-from executors.agent.interactive.show import NotShown
+from executors.agent.interactive.engine_process import EngineProcess
+from executors.agent.interactive.show import GameDisplayError
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines.protocol import BadMove, NoTurn
 from executors.jobs.templates import ADAPTERS
@@ -80,10 +80,10 @@ def try_stages(
         # A user is waiting for this trial, so do not lower its process priority.
         program = replace(stage.program, nice=0)
         if stage.name == SHOW:
-            return _show(stage, program, outputs["selfplay"], key, place, run=run, interrupted=interrupted)
+            return _try_show_stage(stage, program, outputs["selfplay"], key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
-            return _play(stage, program, outputs["initial"], key, place, run=run)
-        params, inputs = trial_params(stage), inputs_of(stage, project, outputs)
+            return _try_play_stage(stage, program, outputs["initial"], key, place, run=run)
+        params, inputs = trial_params(stage), stage_input_files(stage, project, outputs)
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
@@ -92,7 +92,9 @@ def try_stages(
                 # Check only built-in projects: a user's command might ignore `--help` and start working.
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
-                problem = misfit(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
+                problem = (
+                    rejected_options_error(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
+                )
                 return StageResult(stage.name, stage.template, problem, folder=folder)
             observer.started(stage.name, folder)
             report = trial.run(
@@ -131,7 +133,7 @@ def try_stages(
             yield evaluation_future.result() if evaluation_future else seen(evaluation)
 
 
-def _show(
+def _try_show_stage(
     stage: ProjectStage,
     program: Template,
     games: Path,
@@ -145,18 +147,20 @@ def _show(
     started_at = time.monotonic()
     try:
         positions = show.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
-    except NotShown as error:
+    except GameDisplayError as error:
         return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - started_at, 2)
     return StageResult(stage.name, stage.template, "", seconds, {"positions": len(positions)}, file=str(games))
 
 
-def _play(stage: ProjectStage, program: Template, model: Path, key: str, place: Path, *, run: bool) -> StageResult:
+def _try_play_stage(
+    stage: ProjectStage, program: Template, model: Path, key: str, place: Path, *, run: bool
+) -> StageResult:
     """Try the `play` stage by letting the model play the first moves of a game against itself."""
     started_at, moves = time.monotonic(), list[str]()
     if run:
         try:
-            game = GameProgram(place / PLAY, program, model, key, stage.params)
+            game = EngineProcess(place / PLAY, program, model, key, stage.params)
             try:
                 while len(moves) < TRIAL_MOVES and (turn := game.turn(moves)).moves:
                     moves.append(turn.choice)
@@ -176,7 +180,7 @@ def trial_params(stage: ProjectStage) -> dict[str, str]:
     return {**games, **players, **stage.params, **stage.trial}
 
 
-def inputs_of(stage: ProjectStage, project: Project, outputs: Mapping[str, Path]) -> dict[str, Path]:
+def stage_input_files(stage: ProjectStage, project: Project, outputs: Mapping[str, Path]) -> dict[str, Path]:
     """Return a stage's input files under the names that the pipeline gives them."""
     names = [entry.name for entry in project.stages]
     previous = names[names.index(stage.name) - 1]
@@ -205,7 +209,7 @@ def _create_empty_file(path: Path) -> Path:
     return path
 
 
-def misfit(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) -> str:
+def rejected_options_error(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) -> str:
     """Return an error if a command's argument parser rejects its options, or an empty string.
 
     The check runs the command with `--help`, which starts no work. A parser validates choices before it reaches

@@ -25,10 +25,10 @@ QUESTIONS = {
 }
 
 
-def is_needed(checkout: Path) -> bool:
+def should_run_wizard(checkout: Path) -> bool:
     """Check whether a project has no stage definitions and standard input is a terminal."""
     try:
-        manifest.find(checkout, "python")
+        manifest.load_project(checkout, "python")
     except BadProject:
         return not (checkout / manifest.FILE).exists() and checkout.is_dir() and sys.stdin.isatty()
     return False
@@ -42,7 +42,7 @@ def prompt_for_stages(checkout: Path) -> None:
         while True:
             table = _prompt_for_stage(stage)
             try:
-                manifest.check(stage, table, checkout)
+                manifest.validate_stage_table(stage, table, checkout)
             except (BadProject, ValueError) as error:
                 click.echo(f"{error}. Try again:", err=True)
                 continue

@@ -13,7 +13,7 @@ from statemachine.types import Short
 T = TypeVar("T", bound=Struct)
 
 
-def as_json(value: Any) -> Any:
+def to_plain_data(value: Any) -> Any:
     """Convert a value to plain data by encoding and decoding it as JSON."""
     return msgspec.json.decode(msgspec.json.encode(value))
 
@@ -107,7 +107,7 @@ Seconds = Annotated[float, Meta(ge=0, le=10**9)]
 Config = str | dict[Short, Scalar]
 
 
-def as_text(value: Scalar) -> str:
+def param_to_string(value: Scalar) -> str:
     """Convert a parameter to its stored string form. Numbers use the shortest representation that round-trips."""
     if isinstance(value, str):
         return value

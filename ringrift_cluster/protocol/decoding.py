@@ -12,10 +12,10 @@ from msgspec import Struct, inspect
 
 from executors.text import decoder_errors
 from executors.text import files as text_files
-from executors.text.suggestions import known_names
+from executors.text.suggestions import known_names_hint
 from ringrift_cluster.compat.names import FIELDS
 from statemachine.errors import UNDECODABLE
-from statemachine.feature_levels import NEWEST, type_at
+from statemachine.feature_levels import NEWEST, struct_type_at_level
 from statemachine.settings import codec as settings_codec
 
 T = TypeVar("T")
@@ -42,8 +42,8 @@ def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
         if isinstance(error.__cause__, msgspec.ValidationError) or len(raw) > MAX_EXPLAINED_BYTES:
             raise
         try:
-            text_files.parse_json(text_files.decode(raw))
-        except text_files.BadText as syntax_error:
+            text_files.parse_json(text_files.decode_text(raw))
+        except text_files.InvalidTextError as syntax_error:
             raise Undecodable(f"JSON is malformed: {syntax_error}") from error
         if text_files.has_byte_order_mark(raw):
             raise Undecodable("JSON starts with a byte order mark; save or send it as UTF-8 without one") from error
@@ -55,7 +55,7 @@ def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
     return _decode_with_aliases(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
-def decode_plain(raw: bytes) -> Any:
+def decode_untyped_json(raw: bytes) -> Any:
     """Decode JSON as plain data, or return None if it is malformed."""
     try:
         return msgspec.json.decode(raw)
@@ -63,7 +63,7 @@ def decode_plain(raw: bytes) -> Any:
         return None
 
 
-def decode_values(given: Any, kind: type[T]) -> T:
+def convert_string_values(given: Any, kind: type[T]) -> T:
     """Convert values that may be strings, such as query parameters or tables saved as JSON. Raises Undecodable."""
     return _decode_with_aliases(
         lambda data: msgspec.convert(data, kind, strict=False), given, kind, _identity, _identity
@@ -77,7 +77,7 @@ def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
     except ValueError as error:
         if not isinstance(error.__cause__, msgspec.MsgspecError):
             raise
-        kind = type_at(settings_codec.GROUPS[name.partition("/")[0]], level)
+        kind = struct_type_at_level(settings_codec.GROUPS[name.partition("/")[0]], level)
         raise ValueError(f"setting {name}: {describe_error(error.__cause__, kind)}") from error.__cause__
 
 
@@ -85,9 +85,9 @@ def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:
     """Return the message of `decoder_errors.explain`, followed by the names or values that `kind` allows."""
     text = decoder_errors.explain(error, root)
     if match := _UNKNOWN_FIELD.fullmatch(str(error)):
-        return text + known_names(match[1], _fields(kind, match[2] or ""), FIELDS.get(match[1], ()))
+        return text + known_names_hint(match[1], _field_names_at(kind, match[2] or ""), FIELDS.get(match[1], ()))
     if match := _INVALID_ENUM_VALUE.fullmatch(str(error)):
-        return text + known_names(match[1], _allowed_values(kind, match[2] or ""))
+        return text + known_names_hint(match[1], _allowed_values(kind, match[2] or ""))
     return text
 
 
@@ -103,11 +103,11 @@ def _decode_with_aliases(
             return decode(payload)
         except UNDECODABLE as error:
             match = _UNKNOWN_FIELD.fullmatch(str(error))
-            canonical_name = _canonical_name(match[1], _fields(kind, match[2] or "")) if match else ""
+            canonical_name = _canonical_name(match[1], _field_names_at(kind, match[2] or "")) if match else ""
             if not match or not canonical_name:
                 raise Undecodable(describe_error(error, kind)) from error
             data = read(payload)
-            if not _rename(data, match[2] or "", match[1], canonical_name):
+            if not _rename_field(data, match[2] or "", match[1], canonical_name):
                 raise Undecodable(describe_error(error, kind)) from error
             payload = write(data)
     raise Undecodable(f"too many fields use an alias (limit {MAX_RENAMED}); use the documented field names")
@@ -117,15 +117,15 @@ def _canonical_name(name: str, known: list[str]) -> str:
     return next((candidate for candidate in FIELDS.get(name, ()) if candidate in known), "")
 
 
-def _fields(kind: Any, path: str) -> list[str]:
+def _field_names_at(kind: Any, path: str) -> list[str]:
     """Return the field names of the objects at `path` within the type `kind`."""
-    struct_types = [struct for node in _types_at(kind, path) for struct in _structs(node)]
+    struct_types = [struct for node in _types_at(kind, path) for struct in _struct_members(node)]
     return list(dict.fromkeys(field.encode_name for struct in struct_types for field in struct.fields))
 
 
 def _allowed_values(kind: Any, path: str) -> list[str]:
     """Return the enum and literal values that are valid at `path` within the type `kind`."""
-    member_types = [member for node in _types_at(kind, path) for member in _members(node)]
+    member_types = [member for node in _types_at(kind, path) for member in _union_members(node)]
     enums = [
         str(value.value) for member in member_types if isinstance(member, inspect.EnumType) for value in member.cls
     ]
@@ -146,24 +146,24 @@ def _types_at(kind: Any, path: str) -> list[inspect.Type]:
     return nodes
 
 
-def _members(node: inspect.Type) -> Iterator[inspect.Type]:
+def _union_members(node: inspect.Type) -> Iterator[inspect.Type]:
     """Yield a type without its metadata, or each member if it is a union."""
     if isinstance(node, inspect.Metadata):
-        yield from _members(node.type)
+        yield from _union_members(node.type)
     elif isinstance(node, inspect.UnionType):
         for member in node.types:
-            yield from _members(member)
+            yield from _union_members(member)
     else:
         yield node
 
 
-def _structs(node: inspect.Type) -> Iterator[inspect.StructType]:
-    return (member for member in _members(node) if isinstance(member, inspect.StructType))
+def _struct_members(node: inspect.Type) -> Iterator[inspect.StructType]:
+    return (member for member in _union_members(node) if isinstance(member, inspect.StructType))
 
 
 def _child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
     """Yield the types of `field`, or the element types of a list or map if `field` is None."""
-    for member in _members(node):
+    for member in _union_members(node):
         if field is not None:
             if isinstance(member, inspect.StructType):
                 yield from (struct_field.type for struct_field in member.fields if struct_field.encode_name == field)
@@ -173,14 +173,14 @@ def _child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type
             yield member.value_type
 
 
-def _items(data: Any) -> Iterable[Any]:
+def _container_elements(data: Any) -> Iterable[Any]:
     """Return the elements of a list or the values of a map. Other data has none, and the decoder rejects it later."""
     if isinstance(data, dict):
         return data.values()
     return data if isinstance(data, list) else ()
 
 
-def _rename(data: Any, path: str, name: str, canonical_name: str) -> bool:
+def _rename_field(data: Any, path: str, name: str, canonical_name: str) -> bool:
     """Rename the field `name` to `meant` in all objects at `path`. Return False if an object has both fields.
 
     `board_type` and `num_players` are combined into one config key.
@@ -190,7 +190,7 @@ def _rename(data: Any, path: str, name: str, canonical_name: str) -> bool:
         if step[1] is not None:
             objects = [obj[step[1]] for obj in objects if isinstance(obj, dict) and step[1] in obj]
         else:
-            objects = [child for obj in objects for child in _items(obj)]
+            objects = [child for obj in objects for child in _container_elements(obj)]
     affected = [obj for obj in objects if isinstance(obj, dict) and name in obj]
     if any(canonical_name in obj or (name == "num_players" and "board_type" not in obj) for obj in affected):
         return False

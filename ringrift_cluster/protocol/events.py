@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 from ringrift_cluster.compat import names
 from statemachine.schema.cluster import Event
 
@@ -77,20 +77,20 @@ class Choice:
         )
 
 
-def _normalize(name: str) -> str:
+def _normalize_event_name(name: str) -> str:
     return name.lower().replace("_", "")
 
 
 _ALL: Mapping[str, Mapping[str, str]] = {**{kind: {kind: ""} for kind in KINDS}, **names.EVENTS}
-_BY_NAME = {_normalize(name): kinds for name, kinds in _ALL.items()}
+_BY_NAME = {_normalize_event_name(name): kinds for name, kinds in _ALL.items()}
 
 
 def _matching_kinds(name: str) -> Mapping[str, str]:
     """Return the event kinds that a full or partial name matches, ignoring case and underscores."""
-    normalized = _normalize(name)
+    normalized = _normalize_event_name(name)
     kinds = _BY_NAME.get(normalized) or {kind: "" for kind in KINDS if normalized and normalized in kind.lower()}
     if not kinds:
-        suggestions = similar(name, _ALL, 1, least=0.9) or similar(name, _ALL, 3)
+        suggestions = find_similar_names(name, _ALL, 1, least=0.9) or find_similar_names(name, _ALL, 3)
         hint = f"did you mean {' or '.join(suggestions)}?" if suggestions else f"valid kinds: {', '.join(KINDS)}"
         raise ValueError(f"unknown event kind {name!r}; {hint}")
     return kinds

@@ -15,7 +15,7 @@ class BrokenFrame(msgspec.DecodeError):
 
 def encode_frame(payload: bytes, max_bytes: int) -> bytes:
     """Encode one frame. Raises BrokenFrame if the payload exceeds `max_bytes`."""
-    _check(len(payload), max_bytes)
+    _check_frame_length(len(payload), max_bytes)
     return _LENGTH.pack(len(payload)) + payload
 
 
@@ -39,7 +39,7 @@ class FrameDecoder:
         with memoryview(self._buffer) as buffer:
             while len(buffer) - start >= _LENGTH.size:
                 (length,) = _LENGTH.unpack_from(buffer, start)
-                _check(length, self._max_bytes)
+                _check_frame_length(length, self._max_bytes)
                 payload_start = start + _LENGTH.size
                 if len(buffer) < payload_start + length:
                     break
@@ -49,6 +49,6 @@ class FrameDecoder:
         return payloads
 
 
-def _check(length: int, max_bytes: int) -> None:
+def _check_frame_length(length: int, max_bytes: int) -> None:
     if length > max_bytes:
         raise BrokenFrame(f"a frame of {length} bytes exceeds the limit of {max_bytes} bytes")

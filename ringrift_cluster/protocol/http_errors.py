@@ -24,7 +24,7 @@ def describe_error(error: Exception) -> str:
     if "CERTIFICATE_VERIFY_FAILED" in message:
         message = f"the server's certificate is not trusted; pass the cluster's ca.crt with --tls-ca: {message}"
     elif isinstance(error, httpx.ConnectError):
-        message = _system_error(error) or message
+        message = _os_error_message(error) or message
     return f"{_address_prefix(error)}{message}"
 
 
@@ -37,7 +37,7 @@ def _address_prefix(error: Exception) -> str:
     return f"{url.scheme}://{url.netloc.decode()}: " if url is not None else ""
 
 
-def _system_error(error: BaseException) -> str:
+def _os_error_message(error: BaseException) -> str:
     """Return the operating system's error message for a failed connection, which httpx omits from its own message."""
     cause: BaseException | None = error
     while cause is not None:

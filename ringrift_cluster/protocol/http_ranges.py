@@ -13,7 +13,7 @@ from ringrift_cluster.protocol.problems import Problem
 _SINGLE_RANGE = re.compile(rb"bytes=(?:([0-9]{1,18})-([0-9]{0,18})|-([0-9]{1,18}))")
 
 
-def validate_range(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) -> None:
+def drop_unsupported_range_header(headers: list[tuple[bytes, bytes]], size_bytes: int, what: str) -> None:
     """Remove any `Range` header that is not a single byte range from `headers`.
 
     Raises Problem if the range is outside the file. `what` is the name of the file in the error message.

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from executors.storage.metadata import Orphan
+from executors.storage.metadata import OrphanedCopy
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.types import Digest, Id
 
@@ -24,7 +24,7 @@ class OrphanPage(Struct, frozen=True):
 
     #: False if the node has not scanned this location yet, or if another node audits the bucket.
     examined: bool
-    orphans: list[Orphan] = []
+    orphans: list[OrphanedCopy] = []
     next: str = ""
     #: The other cluster that owns the bucket, if any.
     other_owner: str = ""

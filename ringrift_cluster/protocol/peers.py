@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Requested, View
-from statemachine.artifacts.last_copies import LastCopies
+from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
@@ -32,7 +32,7 @@ class PeerView(Struct, frozen=True):
     jobs: list[Job]
     why: Why | None = None
     #: Artifacts whose only replica is on this node. Null in responses from releases before 0.4.0.
-    last_copies: LastCopies | None = None
+    last_copies: LastCopySummary | None = None
 
 
 class GpuView(Struct, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from executors.text import numbers
-from ringrift_cluster.protocol.base import as_text
+from ringrift_cluster.protocol.base import param_to_string
 from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.searches import Range
 from statemachine.types import Dimension
@@ -29,7 +29,7 @@ def parse_range(name: str, text: str) -> Range:
     for key in ("low", "high", "start"):
         if isinstance(bound := fields.get(key), str):
             try:
-                fields[key] = numbers.value(bound)
+                fields[key] = numbers.parse_finite_number(bound)
             except ValueError as error:
                 raise ValueError(f"{key} {bound!r} {error}") from error
     try:
@@ -38,14 +38,14 @@ def parse_range(name: str, text: str) -> Range:
         raise ValueError(describe_error(error, Range, root="")) from error
 
 
-def dimension(name: str, value_range: Range) -> Dimension:
+def range_to_dimension(name: str, value_range: Range) -> Dimension:
     """Convert a range to the Dimension that the cluster state stores, in which numbers are strings."""
     return Dimension(
         name=name,
-        low=as_text(value_range.low),
-        high=as_text(value_range.high),
+        low=param_to_string(value_range.low),
+        high=param_to_string(value_range.high),
         log=value_range.log,
         integer=value_range.integer,
-        start="" if value_range.start is None else as_text(value_range.start),
-        choices=tuple(map(as_text, value_range.choices)),
+        start="" if value_range.start is None else param_to_string(value_range.start),
+        choices=tuple(map(param_to_string, value_range.choices)),
     )

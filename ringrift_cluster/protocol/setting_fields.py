@@ -13,8 +13,8 @@ import msgspec
 
 from executors.jobs import templates
 from executors.text import numbers
-from executors.text.suggestions import known_names
-from ringrift_cluster.protocol.base import as_text
+from executors.text.suggestions import known_names_hint
+from ringrift_cluster.protocol.base import param_to_string
 from statemachine.errors import UNDECODABLE
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
@@ -23,7 +23,7 @@ from statemachine.settings.templates import Template
 PARAMS = "params"
 
 
-def find_object(value: Any, path: str) -> dict[str, Any] | None:
+def find_parent_object(value: Any, path: str) -> dict[str, Any] | None:
     """Return the object that contains, or would contain, the field `path`. Return None if there is no such object."""
     for step in path.split(".")[:-1]:
         if isinstance(value, list):
@@ -41,7 +41,7 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
     `value` is the whole setting as plain data. `given` is either a string to parse or a decoded JSON value. Raises
     ValueError if the path or the value is invalid.
     """
-    container = find_object(value, path)
+    container = find_parent_object(value, path)
     *parents, field = path.split(".")
     if container is None:
         raise ValueError(f"setting {name} has no object at {'.'.join(parents)}")
@@ -51,7 +51,9 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
         is_scalar = isinstance(given, bool | int | float)
         if is_parameter and not is_scalar:
             raise ValueError(f"{path}: a parameter must be a string, a number, true or false")
-        container[field] = as_text(given) if is_parameter or (isinstance(old_value, str) and is_scalar) else given
+        container[field] = (
+            param_to_string(given) if is_parameter or (isinstance(old_value, str) and is_scalar) else given
+        )
         return container[field]
     # A string field stays a string, even if the new value looks like a number.
     parsed = given if is_parameter or isinstance(old_value, str) else _parse_value(path, given, old_value)
@@ -68,19 +70,19 @@ def template_for_new_parameter(path: str, value: Any) -> str:
     directly.
     """
     stage, _, parent = path.rpartition(".")[0].rpartition(".")
-    if parent != PARAMS or path.rpartition(".")[2] in (find_object(value, path) or ()):
+    if parent != PARAMS or path.rpartition(".")[2] in (find_parent_object(value, path) or ()):
         return ""
-    template_name = (find_object(value, f"{stage}.template") or {}).get("template")
+    template_name = (find_parent_object(value, f"{stage}.template") or {}).get("template")
     return template_name if isinstance(template_name, str) else ""
 
 
 def unused_parameter_error(path: str, name: str, template: Template) -> str:
     """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
-    parameter, parameters = path.rpartition(".")[2], templates.parameters(template)
+    parameter, parameters = path.rpartition(".")[2], templates.used_parameter_names(template)
     return (
         ""
         if parameter in parameters
-        else f"template {name!r} has no parameter {parameter!r}{known_names(parameter, sorted(parameters))}"
+        else f"template {name!r} has no parameter {parameter!r}{known_names_hint(parameter, sorted(parameters))}"
     )
 
 
@@ -100,7 +102,7 @@ def _parse_value(path: str, text: str, old: object) -> Any:
         if isinstance(old, bool) or not isinstance(old, int | float) or numbers.read(text) is None:
             return text
         try:
-            parsed = numbers.value(text)
+            parsed = numbers.parse_finite_number(text)
         except ValueError as error:
             raise ValueError(f"{path}: {text!r} {error}") from error
     return int(parsed) if isinstance(old, int) and isinstance(parsed, float) and parsed.is_integer() else parsed

@@ -34,7 +34,7 @@ STATE, MANIFEST, ARTIFACTS = "state.snap", "manifest.json", "artifacts"
 CHUNK_BYTES = 1024 * 1024
 
 
-class BackupFile(Struct, frozen=True, omit_defaults=True):
+class BackupArtifact(Struct, frozen=True, omit_defaults=True):
     """An artifact that belongs in a backup."""
 
     digest: Digest
@@ -54,8 +54,8 @@ class BackupManifest(Struct, frozen=True):
     """The artifacts that an archive contains, and those that could not be fetched when it was written."""
 
     format: int = FORMAT
-    files: tuple[BackupFile, ...] = ()
-    missing: tuple[BackupFile, ...] = ()
+    files: tuple[BackupArtifact, ...] = ()
+    missing: tuple[BackupArtifact, ...] = ()
 
 
 class BackupContents(Struct, frozen=True):
@@ -103,19 +103,19 @@ def read(path: Path) -> BackupContents:
         header, machine = snapshot_format.read(cast(BinaryIO, member(STATE)))
         for file in manifest.files:
             checksum = hashlib.sha256()
-            _copy(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
+            _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
             if checksum.hexdigest() != file.digest:
                 raise _digest_mismatch_error(file)
     return BackupContents(header, machine, manifest)
 
 
-def extract(path: Path, manifest: BackupManifest, store: BlobStore) -> None:
+def extract_artifacts(path: Path, manifest: BackupManifest, store: BlobStore) -> None:
     """Copy the artifacts of an archive into a store, verifying each one. Raises SnapshotDamaged and OSError."""
     with _open_archive(path) as member:
         for file in manifest.files:
             writer = store.writer()
             try:
-                _copy(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
+                _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
                 writer.commit(file.digest)
             except WrongDigest as error:
                 raise _digest_mismatch_error(file) from error
@@ -157,10 +157,10 @@ def _decode_manifest(text: bytes) -> BackupManifest:
         raise SnapshotDamaged(f"{MANIFEST} cannot be decoded: {decoder_errors.explain(error)}") from error
 
 
-def _copy(source: IO[bytes], write: Callable[[bytes], object]) -> None:
+def _copy_chunks(source: IO[bytes], write: Callable[[bytes], object]) -> None:
     while chunk := source.read(CHUNK_BYTES):
         write(chunk)
 
 
-def _digest_mismatch_error(file: BackupFile) -> SnapshotDamaged:
+def _digest_mismatch_error(file: BackupArtifact) -> SnapshotDamaged:
     return SnapshotDamaged(f"the content of {file} does not match its digest")

@@ -43,23 +43,23 @@ class DataDir:
             folder.mkdir(exist_ok=True, mode=0o700)
 
     @contextlib.contextmanager
-    def shared(self) -> Iterator[None]:
+    def shared_lock(self) -> Iterator[None]:
         """Hold a shared lock, which prevents a node from starting on this directory. Nothing is written.
 
         Raises DataDirLocked if a node is running.
         """
-        with self._held(fcntl.LOCK_SH):
+        with self._hold_locks(fcntl.LOCK_SH):
             yield
 
     @contextlib.contextmanager
-    def exclusive(self) -> Iterator[None]:
+    def exclusive_lock(self) -> Iterator[None]:
         """Hold an exclusive lock on the directory. Raises DataDirLocked if a node or a reader is using it."""
         (self.root / "lock").touch()
-        with self._held(fcntl.LOCK_EX):
+        with self._hold_locks(fcntl.LOCK_EX):
             yield
 
     @contextlib.contextmanager
-    def _held(self, lock_mode: int) -> Iterator[None]:
+    def _hold_locks(self, lock_mode: int) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             for path in (self.root / "lock", self.lock_file):
                 if not path.exists():

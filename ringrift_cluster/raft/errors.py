@@ -26,7 +26,7 @@ class NodeIdMismatch(RaftError):  # noqa: N818
     """The data directory was created for a different node ID."""
 
 
-class Removed(RaftError):  # noqa: N818
+class VoterRemoved(RaftError):  # noqa: N818
     """The cluster's configuration does not include this node as a voter, so its Raft log is obsolete."""
 
 
@@ -34,7 +34,7 @@ class JournalDamaged(RaftError):  # noqa: N818
     """The journal or a snapshot is corrupt or inconsistent."""
 
 
-class JournalUnused(RaftError):  # noqa: N818
+class JournalNeverWritten(RaftError):  # noqa: N818
     """The journal was never written, because the node's first start was interrupted."""
 
 
@@ -45,9 +45,9 @@ class DiskFailed(RaftError):  # noqa: N818
     """
 
 
-class Diverged(RaftError):  # noqa: N818
+class LogDiverged(RaftError):  # noqa: N818
     """A request from a peer or from pysyncobj is inconsistent with this voter's Raft log."""
 
 
-class DiskLost(RaftError):  # noqa: N818
+class RaftLogLost(RaftError):  # noqa: N818
     """The cluster has a different log ID on record for this voter, so the voter's original Raft log has been lost."""

@@ -24,13 +24,13 @@ from typing import Any
 
 from executors.storage.disk_errors import DiskError, find_disk_cause
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import RaftError, Removed
-from ringrift_cluster.raft.handshake import Security
+from ringrift_cluster.raft.errors import RaftError, VoterRemoved
+from ringrift_cluster.raft.handshake import VoterAuthSettings
 from ringrift_cluster.raft.log_store import SqliteStore
-from ringrift_cluster.raft.messages import Hello, Message, Raft, Welcome
+from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, Raft
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotDir
-from ringrift_cluster.raft.status import QuorumLog, status_with_current_age
+from ringrift_cluster.raft.status import QuorumOutageLogger, status_with_current_age
 from ringrift_cluster.raft.transport import Transport
 from ringrift_cluster.raft.voter import Voter
 from statemachine.errors import Halt
@@ -135,13 +135,13 @@ class ConsensusThread:
             self.started.set()
             return
         self.started.set()
-        turns = asyncio.ensure_future(self._turns())
+        turns = asyncio.ensure_future(self._run_iterations())
         await asyncio.wait({turns})
         failure = turns.exception()
         if failure is not None:
-            self._halt(failure)
+            self._halt_voter(failure)
         try:
-            await self._close(orderly=failure is None)
+            await self._close_voter(orderly=failure is None)
         finally:
             # Even if closing fails, wake the threads that wait for shutdown and run the halt callback.
             self.ended.set()
@@ -155,13 +155,13 @@ class ConsensusThread:
             self._lock_file = cleanup.enter_context(data_dir.lock())
             self._store = SqliteStore(data_dir.journal)
             cleanup.callback(self._store.close)
-            links = _Links()
+            links = _DeferredTransport()
             snapshots = SnapshotDir(data_dir.snapshots)
             self.voter = Voter(config, self._store, snapshots, links, clock=time.monotonic, rng=random.Random())
             self._transport = Transport(
                 config.node_id,
                 config.bind or config.voters[config.node_id],
-                Security(config.secret, config.server_tls, config.client_tls, config.clear_too),
+                VoterAuthSettings(config.secret, config.server_tls, config.client_tls, config.clear_too),
                 config.limits.outbound_bytes,
                 self.voter.counters,
                 self,
@@ -181,9 +181,9 @@ class ConsensusThread:
             self.voter.raft.term,
         )
 
-    async def _turns(self) -> None:
+    async def _run_iterations(self) -> None:
         loop = asyncio.get_running_loop()
-        self._quorum_log = QuorumLog(time.monotonic())
+        self._quorum_log = QuorumOutageLogger(time.monotonic())
         self._tick_due_at = loop.time()
         self._fsync_s = self.voter.counters.fsync_s
         self._tick()
@@ -191,14 +191,14 @@ class ConsensusThread:
         while not self._stopping:
             await self._wake.wait()
             self._wake.clear()
-            self._turn()
+            self._run_one_iteration()
             while self.voter.dirty or self.voter.behind:
                 # Yield to the event loop, so that sockets are still read while the voter catches up.
                 await asyncio.sleep(0)
-                self._turn()
+                self._run_one_iteration()
             if self._transport.failure is not None:
                 raise self._transport.failure
-            task = self.voter.take_task()
+            task = self.voter.pop_background_task()
             if task is not None:
                 self._start_task(task)
             if loop.time() - disk_checked_at > DISK_CHECK_INTERVAL_S:
@@ -215,7 +215,7 @@ class ConsensusThread:
         self._tick_due_at = loop.time() + TICK_S
         self._tick_handle = loop.call_at(self._tick_due_at, self._tick)
 
-    def _turn(self) -> None:
+    def _run_one_iteration(self) -> None:
         voter = self.voter
         counters = voter.counters
         previous_status = voter.status
@@ -227,8 +227,8 @@ class ConsensusThread:
         waiters, self._durable_waiters = self._durable_waiters, []
         needs_sync = voter.dirty
         committed = voter.append()
-        self._flush()
-        if needs_sync or voter.batch_waiting:
+        self._deliver_results()
+        if needs_sync or voter.has_pending_batch:
             voter.sync()
             voter.commit()
         elif not committed:
@@ -236,20 +236,20 @@ class ConsensusThread:
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._flush()
+        self._deliver_results()
         counters.turns += 1
         busy_s = time.perf_counter() - started - (counters.fsync_s - waited_s)
         counters.turn_max_s = max(counters.turn_max_s, busy_s)
         self._note(previous_status, voter.status)
         self._quorum_log.poll(voter.status, time.monotonic())
 
-    def _flush(self) -> None:
+    def _deliver_results(self) -> None:
         if not self._answers:
             return
         answers, self._answers = self._answers, defaultdict(list)
         for loop, loop_answers in answers.items():
             if not loop.is_closed():
-                loop.call_soon_threadsafe(complete, loop_answers)
+                loop.call_soon_threadsafe(resolve_futures, loop_answers)
 
     def _note(self, before: ReplicaStatus, after: ReplicaStatus) -> None:
         if (before.role, before.leader_id, before.ready) != (after.role, after.leader_id, after.ready):
@@ -295,9 +295,9 @@ class ConsensusThread:
         self.low_disk = message
         self.voter.refuse_commands(message or None)
 
-    def _halt(self, failure: BaseException) -> None:
+    def _halt_voter(self, failure: BaseException) -> None:
         reason = str(failure) or type(failure).__name__
-        if isinstance(failure, Removed):
+        if isinstance(failure, VoterRemoved):
             self.removed = reason
             log.warning("event=voter_removed voter=%s sentence=%s", self.config.node_id, reason)
             self.voter.halt(reason)
@@ -312,7 +312,7 @@ class ConsensusThread:
         self.disk_trouble = find_disk_cause(failure, self.config.data_dir)
         self.voter.halt(reason)
 
-    async def _close(self, *, orderly: bool) -> None:
+    async def _close_voter(self, *, orderly: bool) -> None:
         self._tick_handle.cancel()
         with self._lock:
             self._ended = True
@@ -320,10 +320,10 @@ class ConsensusThread:
             self.voter.halt("this voter was stopped")
         while self._calls:
             self._run_during_shutdown(self._calls.popleft())
-        self._flush()
+        self._deliver_results()
         await self._transport.stop()
         self._work.shutdown(cancel_futures=True)
-        batch = self.voter.last_batch() if orderly else None
+        batch = self.voter.shutdown_batch() if orderly else None
         if batch is not None:
             self._run_during_shutdown(partial(self._store.write, batch))
         self._store.close()
@@ -346,10 +346,10 @@ class ConsensusThread:
     def hello(self, nonce: bytes) -> Hello:
         return self.voter.membership.hello(nonce)
 
-    def judge(self, hello: Hello) -> Welcome:
+    def judge(self, hello: Hello) -> HandshakeResponse:
         return self.voter.membership.judge(hello)
 
-    def answered(self, hello: Hello, answer: Welcome) -> None:
+    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
         self.voter.membership.answered(hello, answer)
 
     async def durable(self) -> None:
@@ -371,7 +371,7 @@ class ConsensusThread:
         self._wake.set()
 
 
-class _Links:
+class _DeferredTransport:
     """Forwards messages to the transport, which is created after the voter. Until then, messages are dropped."""
 
     transport: Transport | None = None
@@ -385,7 +385,7 @@ class _Links:
             self.transport.reach(addresses)
 
 
-def complete(answers: Iterable[Answer]) -> None:
+def resolve_futures(answers: Iterable[Answer]) -> None:
     """Set the results of futures. This must run on the event loop that owns them."""
     for future, value in answers:
         if not future.done():

@@ -24,14 +24,14 @@ from ringrift_cluster.connections.listener import PendingConnection, PendingConn
 from ringrift_cluster.raft.messages import (
     MAX_HANDSHAKE_BYTES,
     HandshakeMessage,
+    HandshakeProof,
+    HandshakeResponse,
     Hello,
     Message,
-    Proof,
-    Welcome,
     decode_handshake_message,
     encode,
 )
-from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.security.tls import peer_identity
 
 MAC_BYTES = 16
@@ -65,7 +65,7 @@ class HandshakeFailed(Exception):  # noqa: N818
 
 
 @dataclass(frozen=True, slots=True)
-class Security:
+class VoterAuthSettings:
     """Authentication settings for voters: the shared secret and mutual TLS.
 
     The TLS contexts are requested again for each handshake.
@@ -86,9 +86,9 @@ class HandshakeCallbacks(Protocol):
 
     def hello(self, nonce: bytes) -> Hello: ...
 
-    def judge(self, hello: Hello) -> Welcome: ...
+    def judge(self, hello: Hello) -> HandshakeResponse: ...
 
-    def answered(self, hello: Hello, answer: Welcome) -> None: ...
+    def answered(self, hello: Hello, answer: HandshakeResponse) -> None: ...
 
     async def durable(self) -> None:
         """Wait until all changes recorded so far are on disk."""
@@ -102,7 +102,7 @@ class HandshakeReader:
         self._reader = reader
         self.read_bytes = 0
 
-    async def next_bytes(self) -> bytes:
+    async def read_frame(self) -> bytes:
         """Read the next frame. Raises HandshakeFailed if the frame is too large."""
         size = int.from_bytes(await self._reader.readexactly(4), "big")
         if size > MAX_HANDSHAKE_BYTES:
@@ -112,7 +112,7 @@ class HandshakeReader:
         return data
 
     async def next(self) -> HandshakeMessage:
-        return decode_handshake_message(await self.next_bytes())
+        return decode_handshake_message(await self.read_frame())
 
 
 class Handshake:
@@ -120,9 +120,9 @@ class Handshake:
 
     def __init__(
         self,
-        security: Security,
+        security: VoterAuthSettings,
         greeter: HandshakeCallbacks,
-        counters: Counters,
+        counters: RaftCounters,
         pending: PendingConnections,
         dials: Callable[[str], bool],
     ) -> None:
@@ -133,7 +133,7 @@ class Handshake:
         self._pending = pending
         self._dials = dials
 
-    async def shake(
+    async def perform_handshake(
         self,
         greetings: HandshakeReader,
         writer: asyncio.StreamWriter,
@@ -147,8 +147,8 @@ class Handshake:
         """
         our_hello = self._greeter.hello(secrets.token_bytes(32))
         our_bytes = encode(our_hello)
-        writer.write(prefixed(our_bytes))
-        their_bytes = await greetings.next_bytes()
+        writer.write(add_length_prefix(our_bytes))
+        their_bytes = await greetings.read_frame()
         their_hello = decode_handshake_message(their_bytes)
         if not isinstance(their_hello, Hello) or (dialed is not None and their_hello.node_id != dialed):
             raise HandshakeFailed(f"expected a Hello message from {dialed or 'the peer'}")
@@ -157,25 +157,25 @@ class Handshake:
             pending.greeted = self._dials(their_hello.node_id) and their_hello.node_id != our_hello.node_id
         dialer, acceptor = (our_bytes, their_bytes) if dialed else (their_bytes, our_bytes)
         our_role, their_role = (b"dial", b"accept") if dialed else (b"accept", b"dial")
-        our_proof = _framed(Proof(self._mac(our_role, dialer, acceptor)))
+        our_proof = _encode_handshake_frame(HandshakeProof(self._compute_mac(our_role, dialer, acceptor)))
         # The acceptor sends its proof second, so an attacker cannot obtain a proof for guessing the secret just by
         # connecting.
         if dialed:
             writer.write(our_proof)
         proof = await greetings.next()
-        expected = self._mac(their_role, dialer, acceptor)
-        if not isinstance(proof, Proof) or not hmac.compare_digest(proof.mac, expected):
+        expected = self._compute_mac(their_role, dialer, acceptor)
+        if not isinstance(proof, HandshakeProof) or not hmac.compare_digest(proof.mac, expected):
             self._counters.refusals["wrong_secret"] += 1
             raise HandshakeFailed("the peer does not know the cluster's secret")
         if not dialed:
             writer.write(our_proof)
         our_response = self._greeter.judge(their_hello)
         await self._greeter.durable()
-        writer.write(_framed(our_response))
+        writer.write(_encode_handshake_frame(our_response))
         if pending is not None and not our_response.reason:
-            self._pending.authenticated(pending, their_hello.node_id)
+            self._pending.mark_authenticated(pending, their_hello.node_id)
         their_response = await greetings.next()
-        if not isinstance(their_response, Welcome):
+        if not isinstance(their_response, HandshakeResponse):
             raise HandshakeFailed("expected a Welcome message in response to Hello")
         if our_response.reason:
             # Ignore the response of a rejected node, especially any claim about this voter's log.
@@ -214,17 +214,17 @@ class Handshake:
                 f"{claimed_id} presented the certificate of {subject} instead of its own voter certificate"
             )
 
-    def _mac(self, role: bytes, dialer: bytes, acceptor: bytes) -> bytes:
+    def _compute_mac(self, role: bytes, dialer: bytes, acceptor: bytes) -> bytes:
         if self._security.secret is None:
             return b""
         text = b"ringrift voter " + role + len(dialer).to_bytes(4, "big") + dialer + acceptor
         return hmac.digest(self._security.secret, text, hashlib.sha256)
 
 
-def _framed(message: Message) -> bytes:
-    return prefixed(encode(message))
+def _encode_handshake_frame(message: Message) -> bytes:
+    return add_length_prefix(encode(message))
 
 
-def prefixed(data: bytes) -> bytes:
+def add_length_prefix(data: bytes) -> bytes:
     """Return `data` as a length-prefixed handshake frame, which carries no MAC."""
     return len(data).to_bytes(4, "big") + data

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from ringrift_cluster.raft.messages import HandOver, TimeoutNow
+from ringrift_cluster.raft.messages import TimeoutNow, TransferLeadership
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ TIMEOUT_NOW_RETRY_HEARTBEATS = 2
 
 
 @dataclass(slots=True)
-class _Caller:
+class _WaitingCaller:
     """A caller that is waiting for a leader other than `leader_before`."""
 
     deadline: float
@@ -42,7 +42,7 @@ class LeadershipTransfer:
     A transfer is in progress while `voter.proposals.held` is set.
     """
 
-    callers: list[_Caller] = field(default_factory=list)
+    callers: list[_WaitingCaller] = field(default_factory=list)
     #: The voter that should become leader. None means any voter that has caught up.
     target: str | None = None
     #: The time until which proposals are paused.
@@ -59,17 +59,17 @@ def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> Non
         done(leader if leader is not None and leader == target else None)
         return
     if leader != voter.node_id:
-        voter.links.send(leader, HandOver(target or ""))
+        voter.links.send(leader, TransferLeadership(target or ""))
     elif not voter.proposals.held:
         voter.proposals.held = True
         transfer.target = target
         transfer.ordered.clear()
         transfer.next_timeout_now_at = now
         transfer.hold_until = now + voter.timing.election_min_s
-    transfer.callers.append(_Caller(now + timeout_s, done, leader))
+    transfer.callers.append(_WaitingCaller(now + timeout_s, done, leader))
 
 
-def step(voter: Voter, now: float) -> None:
+def poll_transfer(voter: Voter, now: float) -> None:
     """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
     if voter.proposals.held:
         advance(voter, now)
@@ -92,7 +92,7 @@ def advance(voter: Voter, now: float) -> None:
         return
     if now < transfer.next_timeout_now_at:
         return
-    successor = _successor(voter)
+    successor = _choose_successor(voter)
     if successor is None:
         return
     voter.links.send(successor, TimeoutNow(voter.raft.term))
@@ -104,9 +104,9 @@ def advance(voter: Voter, now: float) -> None:
     transfer.next_timeout_now_at = now + TIMEOUT_NOW_RETRY_HEARTBEATS * timing.heartbeat_s
 
 
-def _successor(voter: Voter) -> str | None:
+def _choose_successor(voter: Voter) -> str | None:
     """Return a voter that has every entry and responded recently, preferring the fewest `TimeoutNow` attempts."""
-    transfer, response_times = voter.transfer, voter.raft.answered_at
+    transfer, response_times = voter.transfer, voter.raft.last_response_times
     cutoff = max(response_times.values(), default=0.0) - 2 * voter.timing.heartbeat_s
     targets = voter.membership.others if transfer.target is None else (transfer.target,)
     up_to_date = [
@@ -117,7 +117,7 @@ def _successor(voter: Voter) -> str | None:
     return min(up_to_date, key=lambda name: (transfer.ordered.count(name), name), default=None)
 
 
-def halt(voter: Voter) -> None:
+def fail_pending_transfer(voter: Voter) -> None:
     """Report a failed transfer to all waiting callers because the voter is stopping."""
     callers, voter.transfer.callers = voter.transfer.callers, []
     for caller in callers:

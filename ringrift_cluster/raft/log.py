@@ -1,7 +1,7 @@
 """A voter's in-memory Raft log, which pysyncobj uses as its journal, and the changes not yet written to disk.
 
-This module does no file I/O. `take` returns the changes since its last call as one `Batch`, which the store writes in
-one transaction. While the journal is `dirty`, messages that depend on those changes must not be sent.
+This module does no file I/O. `take` returns the changes since its last call as one `JournalWriteBatch`, which the store
+writes in one transaction. While the journal is `dirty`, messages that depend on those changes must not be sent.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NoReturn, Protocol
 
-from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, Diverged, JournalDamaged
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, LogDiverged
 from ringrift_cluster.raft.messages import LogEntry
-from ringrift_cluster.raft.voter_list import Configurations
+from ringrift_cluster.raft.voter_list import ConfigurationHistory
 
 SCHEMA = 1
 #: The pysyncobj entry type bytes that are accepted.
@@ -20,7 +20,7 @@ REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
 
 
 @dataclass(slots=True)
-class Batch:
+class JournalWriteBatch:
     """One atomic write to the store. Deletions are applied first, then new entries, then metadata (`facts`)."""
 
     #: Delete every entry, because a snapshot replaces the log.
@@ -28,7 +28,7 @@ class Batch:
     #: Delete the entries at or above this index.
     truncate_from: int | None = None
     #: Delete the entries below this index.
-    drop_before: int | None = None
+    drop_entries_before: int | None = None
     entries: list[LogEntry] = field(default_factory=list)
     facts: dict[str, str] = field(default_factory=dict)
 
@@ -41,12 +41,12 @@ class StoredLog:
     entries: Sequence[LogEntry]
 
 
-class Store(Protocol):
+class JournalStore(Protocol):
     """Durable storage for a journal. `write` returns only when the batch would survive a power failure."""
 
     def load(self) -> StoredLog: ...
 
-    def write(self, batch: Batch) -> None: ...
+    def write(self, batch: JournalWriteBatch) -> None: ...
 
     def close(self) -> None: ...
 
@@ -61,7 +61,7 @@ class Journal:
     def __init__(self, stored: StoredLog, birth_id: str = "") -> None:
         self._entries: list[LogEntry] = [(e[0], e[1], e[2]) for e in stored.entries]
         self._facts: dict[str, str] = dict(stored.facts)
-        self._batch = Batch()
+        self._batch = JournalWriteBatch()
         self._birth_id = birth_id
         #: Entries at or below this index are committed or applied on this voter and must never be truncated.
         self.committed = 0
@@ -69,7 +69,7 @@ class Journal:
         self.size_bytes = sum(len(e[0]) for e in self._entries)
         self._dirty = False
         #: The voter configurations found in the log entries.
-        self.configurations = Configurations()
+        self.configurations = ConfigurationHistory()
         for data, index, _ in self._entries:
             self._track_configuration(data, index)
         for previous, current in zip(self._entries, self._entries[1:], strict=False):
@@ -83,8 +83,8 @@ class Journal:
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         if self._entries and idx != self._entries[-1][1] + 1:
-            raise Diverged(f"cannot append entry {idx} directly after entry {self._entries[-1][1]}")
-        if command == b"\x01" and idx > 1 and not self.fact("cluster_id"):
+            raise LogDiverged(f"cannot append entry {idx} directly after entry {self._entries[-1][1]}")
+        if command == b"\x01" and idx > 1 and not self.get_metadata("cluster_id"):
             command += self._birth_id.encode()
         entry = (command, idx, term)
         self._entries.append(entry)
@@ -102,12 +102,12 @@ class Journal:
             raise JournalDamaged(f"{error}; {REPAIR_INSTRUCTIONS}") from error
 
     def clear(self) -> NoReturn:
-        raise Diverged("pysyncobj unexpectedly tried to clear the journal")
+        raise LogDiverged("pysyncobj unexpectedly tried to clear the journal")
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - the library's names
         index = self._entries[0][1] + entryFrom
         if index <= self.committed:
-            raise Diverged(
+            raise LogDiverged(
                 f"cannot remove entry {index}: this voter has committed all entries up to {self.committed}; "
                 "this voter or its leader has lost or altered data"
             )
@@ -117,19 +117,21 @@ class Journal:
         pending_truncation = self._batch.truncate_from
         self._batch.truncate_from = index if pending_truncation is None else min(pending_truncation, index)
         self._dirty = True
-        self.configurations.truncated(index)
+        self.configurations.discard_from_index(index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803
         if not 0 <= entryTo < len(self._entries):
-            raise Diverged(f"cannot compact {entryTo} of {len(self._entries)} entries: at least one entry must remain")
+            raise LogDiverged(
+                f"cannot compact {entryTo} of {len(self._entries)} entries: at least one entry must remain"
+            )
         if entryTo == 0:
             return
         self.size_bytes -= sum(len(e[0]) for e in self._entries[:entryTo])
         del self._entries[:entryTo]
         first = self._entries[0][1]
         self._batch.entries = [e for e in self._batch.entries if e[1] >= first]
-        self._batch.drop_before = first
-        self.configurations.compacted(first)
+        self._batch.drop_entries_before = first
+        self.configurations.discard_before_index(first)
 
     def __getitem__(self, item: Any) -> Any:
         return self._entries[item]
@@ -143,23 +145,23 @@ class Journal:
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
         # The commit index does not trigger an fsync. It is written with the next batch.
-        self._note("commit", str(raftCommitIndex))
+        self._update_metadata("commit", str(raftCommitIndex))
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        return int(self.fact("commit") or 1)
+        return int(self.get_metadata("commit") or 1)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         if term < self.getCurrentTerm():
-            raise Diverged(f"the current term cannot decrease from {self.getCurrentTerm()} to {term}")
-        self._note("term", str(term))
-        self._note("vote", votedForNodeId or "")
+            raise LogDiverged(f"the current term cannot decrease from {self.getCurrentTerm()} to {term}")
+        self._update_metadata("term", str(term))
+        self._update_metadata("vote", votedForNodeId or "")
         self._dirty = True
 
     def getCurrentTerm(self) -> int:  # noqa: N802
-        return int(self.fact("term") or 0)
+        return int(self.get_metadata("term") or 0)
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802
-        return self.fact("vote") or None
+        return self.get_metadata("vote") or None
 
     # Interface for the rest of this package
 
@@ -193,22 +195,22 @@ class Journal:
             raise KeyError(index)
         return self._entries[index - self._entries[0][1]]
 
-    def fact(self, name: str) -> str:
+    def get_metadata(self, name: str) -> str:
         """Return a persistent metadata value, or an empty string if it is not set."""
         return self._facts.get(name, "")
 
-    def set_fact(self, name: str, value: str) -> None:
+    def set_durable_metadata(self, name: str, value: str) -> None:
         """Set a metadata value that must be on disk before any message that depends on it is sent."""
         if self._facts.get(name) != value:
-            self._note(name, value)
+            self._update_metadata(name, value)
             self._dirty = True
 
-    def _note(self, name: str, value: str) -> None:
+    def _update_metadata(self, name: str, value: str) -> None:
         if self._facts.get(name) != value:
             self._facts[name] = value
             self._batch.facts[name] = value
 
-    def drop_before(self, index: int) -> None:
+    def drop_entries_before(self, index: int) -> None:
         """Compact the log by discarding the entries below `index`, which must be in the log."""
         self.deleteEntriesTo(index - self._entries[0][1])
 
@@ -217,16 +219,16 @@ class Journal:
         base = (bytes((NO_OP,)), index, term)
         self._entries = [base]
         self.size_bytes = 1
-        self._batch = Batch(clear=True, entries=[base], facts=self._batch.facts)
-        self._note("commit", str(index))
+        self._batch = JournalWriteBatch(clear=True, entries=[base], facts=self._batch.facts)
+        self._update_metadata("commit", str(index))
         self.committed = index
         self._dirty = True
 
-    def take(self) -> Batch | None:
+    def take(self) -> JournalWriteBatch | None:
         """Return and reset the changes since the last call, or return None if there are none."""
         batch = self._batch
         self._dirty = False
-        if not (batch.clear or batch.entries or batch.facts or batch.truncate_from or batch.drop_before):
+        if not (batch.clear or batch.entries or batch.facts or batch.truncate_from or batch.drop_entries_before):
             return None
-        self._batch = Batch()
+        self._batch = JournalWriteBatch()
         return batch

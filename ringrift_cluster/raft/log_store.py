@@ -26,8 +26,8 @@ from typing import Any, NoReturn
 
 from executors.storage.disk_errors import diagnose_error, is_corruption
 from executors.storage.durable_files import sync_descriptor
-from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged, JournalUnused, RaftError
-from ringrift_cluster.raft.log import SCHEMA, Batch, StoredLog
+from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged, JournalNeverWritten, RaftError
+from ringrift_cluster.raft.log import SCHEMA, JournalWriteBatch, StoredLog
 from ringrift_cluster.raft.messages import LogEntry
 
 log = logging.getLogger(__name__)
@@ -36,43 +36,43 @@ _LINE = re.compile(rb"([0-9a-f]{1,32}|-) +(\d{20}) ([0-9a-f]{8})\n")
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class HighWaterMark:
     """The high-water mark of a journal: its log ID (empty if not yet assigned) and the number of its last batch."""
 
     log_id: str
     batch: int
 
 
-def mark_path(journal: Path) -> Path:
+def high_water_mark_path(journal: Path) -> Path:
     return journal.with_suffix(".mark")
 
 
-def encode_mark(mark: Mark) -> bytes:
+def encode_high_water_mark(mark: HighWaterMark) -> bytes:
     """Encode the mark as a 63-byte line, which fits in one disk sector."""
     body = f"{mark.log_id or '-':<32} {mark.batch:020d} ".encode("ascii")
     return body + f"{zlib.crc32(body):08x}\n".encode("ascii")
 
 
-def read_mark(journal: Path) -> Mark | None:
+def read_high_water_mark(journal: Path) -> HighWaterMark | None:
     """Return the journal's high-water mark, or None if it has no mark file. Raises ValueError if it is corrupt."""
     try:
-        data = mark_path(journal).read_bytes()
+        data = high_water_mark_path(journal).read_bytes()
     except FileNotFoundError:
         return None
     match = _LINE.fullmatch(data)
     if match is None or zlib.crc32(data[: match.start(3)]) != int(match[3], 16):
-        raise ValueError(f"the high-water mark file {mark_path(journal)} is corrupt")
+        raise ValueError(f"the high-water mark file {high_water_mark_path(journal)} is corrupt")
     log_id = match[1].decode("ascii")
-    return Mark("" if log_id == "-" else log_id, int(match[2]))
+    return HighWaterMark("" if log_id == "-" else log_id, int(match[2]))
 
 
-class MarkFile:
+class HighWaterMarkFile:
     """The memory-mapped high-water mark file. An update is only a memory copy and survives if the process is killed."""
 
-    def __init__(self, journal: Path, mark: Mark) -> None:
+    def __init__(self, journal: Path, mark: HighWaterMark) -> None:
         """Open or create the mark file and write `mark` to it. Raises OSError."""
-        line = encode_mark(mark)
-        file = os.open(mark_path(journal), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        line = encode_high_water_mark(mark)
+        file = os.open(high_water_mark_path(journal), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             os.ftruncate(file, len(line))
             os.pwrite(file, line, 0)
@@ -80,8 +80,8 @@ class MarkFile:
         finally:
             os.close(file)
 
-    def write(self, mark: Mark) -> None:
-        self._map[:] = encode_mark(mark)
+    def write(self, mark: HighWaterMark) -> None:
+        self._map[:] = encode_high_water_mark(mark)
 
     def close(self) -> None:
         self._map.close()
@@ -99,7 +99,7 @@ WAL_BYTES = 32 + (WAL_CHECKPOINT_PAGES + 64) * (24 + 4096)
 _SUMMARY = "seal"
 
 
-def crc(entry: LogEntry, previous_crc: int) -> int:
+def chained_entry_crc(entry: LogEntry, previous_crc: int) -> int:
     """Return the CRC32 of an entry's index, term and data, chained to the previous entry's CRC."""
     return zlib.crc32(entry[0], zlib.crc32(struct.pack("<QQ", entry[1], entry[2]), previous_crc))
 
@@ -165,17 +165,17 @@ class SqliteStore:
 
     def __init__(self, path: Path, *, read_only: bool = False, behind_is_fine: bool = False) -> None:
         self.path = path
-        self._mark_file: MarkFile | None = None
+        self._mark_file: HighWaterMarkFile | None = None
         #: The high-water mark, and an explanation if the mark file is corrupt.
-        self.mark, self.mark_problem = self._load_mark()
+        self.mark, self.mark_problem = self._load_high_water_mark()
         try:
             is_missing_or_empty = not path.exists() or path.stat().st_size == 0
         except OSError as error:
-            self._give_up("opened", error)
+            self._raise_storage_error("opened", error)
         if read_only and not path.exists():
-            raise self._damaged("is missing")
+            raise self._corruption_error("is missing")
         if is_missing_or_empty and self.mark is not None:
-            raise self._damaged(
+            raise self._corruption_error(
                 f"is {'empty' if path.exists() else 'missing'}, but its high-water mark file shows that it was in use"
             )
         try:
@@ -185,20 +185,22 @@ class SqliteStore:
             else:
                 self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         except sqlite3.Error as error:
-            self._give_up("opened", error)
+            self._raise_storage_error("opened", error)
         try:
             self._open(read_only=read_only)
-            self._metadata, self.summary = self._read_facts()
+            self._metadata, self.summary = self._read_metadata()
             #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
-            self.behind = self._lag()
+            self.behind = self._describe_lost_writes()
             if self.behind and not behind_is_fine:
                 raise JournalDamaged(f"{self.behind}; {REPAIR_INSTRUCTIONS}")
             if not read_only:
                 self._preallocate_wal()
-                self._mark_file = MarkFile(path, Mark(self._metadata.get("log_id", ""), self.summary.batch))
+                self._mark_file = HighWaterMarkFile(
+                    path, HighWaterMark(self._metadata.get("log_id", ""), self.summary.batch)
+                )
         except (sqlite3.Error, OSError) as error:
             self._db.close()
-            self._give_up("opened", error)
+            self._raise_storage_error("opened", error)
         except RaftError:
             self._db.close()
             raise
@@ -215,21 +217,21 @@ class SqliteStore:
             file.flush()
             sync_descriptor(file.fileno())
 
-    def _give_up(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
+    def _raise_storage_error(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
         """Raise JournalDamaged if SQLite reported corruption, or DiskFailed for any other error."""
         if is_corruption(error):
-            raise self._damaged(f"cannot be {failed_action} ({error})") from error
+            raise self._corruption_error(f"cannot be {failed_action} ({error})") from error
         disk_error = diagnose_error(self.path, error)
         raise DiskFailed(f"the journal {self.path} cannot be {failed_action}: {disk_error}") from disk_error
 
-    def _damaged(self, problem: str) -> JournalDamaged:
+    def _corruption_error(self, problem: str) -> JournalDamaged:
         return JournalDamaged(f"the journal {self.path} {problem}; {REPAIR_INSTRUCTIONS}")
 
-    def _load_mark(self) -> tuple[Mark | None, str]:
+    def _load_high_water_mark(self) -> tuple[HighWaterMark | None, str]:
         try:
-            return read_mark(self.path), ""
+            return read_high_water_mark(self.path), ""
         except OSError as error:
-            self._give_up("opened", error)
+            self._raise_storage_error("opened", error)
         except ValueError as error:
             # The mark is never synced, so a power failure can corrupt it. The position that it recorded is then
             # unknown.
@@ -253,7 +255,7 @@ class SqliteStore:
         # A corrupt free-page list would let a later write overwrite a page that is in use.
         (check_result,) = execute("PRAGMA quick_check(1)").fetchone()
         if check_result != "ok":
-            raise self._damaged(f"failed SQLite's integrity check ({' '.join(str(check_result).split())})")
+            raise self._corruption_error(f"failed SQLite's integrity check ({' '.join(str(check_result).split())})")
         tables = {name for (name,) in execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if not tables and self.mark is None and not read_only:
             facts = {"schema": str(SCHEMA)}
@@ -263,22 +265,22 @@ class SqliteStore:
             )
             execute("COMMIT")
         elif not tables and self.mark is None:
-            raise JournalUnused(f"the journal {self.path} has not been initialized; start its node again")
+            raise JournalNeverWritten(f"the journal {self.path} has not been initialized; start its node again")
         elif not {"entries", "facts"} <= tables:
-            raise self._damaged("is missing its tables")
+            raise self._corruption_error("is missing its tables")
 
-    def _read_facts(self) -> tuple[dict[str, str], LogSummary]:
+    def _read_metadata(self) -> tuple[dict[str, str], LogSummary]:
         try:
             rows = self._db.execute("SELECT name, value FROM facts").fetchall()
         except sqlite3.Error as error:
-            self._give_up("read", error)
+            self._raise_storage_error("read", error)
         facts: dict[str, str] = dict(rows)
         text = facts.pop(_SUMMARY, "")
         try:
             summary = LogSummary.decode(text, facts)
         except (ValueError, TypeError) as error:
             if facts.get("schema", str(SCHEMA)) == str(SCHEMA):
-                raise self._damaged(
+                raise self._corruption_error(
                     "has metadata (term, vote, commit index, IDs) that does not match its checksum"
                 ) from error
             summary = LogSummary()
@@ -289,7 +291,7 @@ class SqliteStore:
             )
         return facts, summary
 
-    def _lag(self) -> str:
+    def _describe_lost_writes(self) -> str:
         mark = self.mark
         if mark is None:
             return ""
@@ -311,7 +313,7 @@ class SqliteStore:
 
     def facts(self) -> dict[str, str]:
         """Return the metadata after validating its schema version and checksum. Raises JournalDamaged."""
-        return dict(self._read_facts()[0])
+        return dict(self._read_metadata()[0])
 
     def entries(self) -> Iterator[LogEntry]:
         """Yield every entry in order. Raises JournalDamaged at the first corrupt or missing entry."""
@@ -327,11 +329,11 @@ class SqliteStore:
         Raises JournalDamaged if corruption prevents SQLite from reading further.
         """
         try:
-            yield from self._walk(self._db.execute("SELECT idx, term, crc, data FROM entries ORDER BY idx"))
+            yield from self._verify_rows(self._db.execute("SELECT idx, term, crc, data FROM entries ORDER BY idx"))
         except sqlite3.Error as error:
-            self._give_up("read", error)
+            self._raise_storage_error("read", error)
 
-    def _walk(self, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[LogEntry | None, str]]:
+    def _verify_rows(self, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[LogEntry | None, str]]:
         summary = self.summary
         expected_index, previous_crc = summary.first, summary.base
         for row in rows:
@@ -349,7 +351,7 @@ class SqliteStore:
                     if index > expected_index > 0
                     else f"the journal {self.path} contains the unexpected entry {index}"
                 )
-            elif crc(entry, previous_crc) != stored_crc:
+            elif chained_entry_crc(entry, previous_crc) != stored_crc:
                 problem = f"entry {index} in the journal {self.path} does not match its checksum"
             yield entry, problem
             expected_index, previous_crc = index + 1, stored_crc
@@ -359,7 +361,7 @@ class SqliteStore:
         elif summary.last < last or previous_crc != summary.tail:
             yield None, f"the journal {self.path} does not end with the entry that was written last"
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: JournalWriteBatch) -> None:
         execute = self._db.execute
         try:
             execute("BEGIN IMMEDIATE")
@@ -376,14 +378,14 @@ class SqliteStore:
             ) from disk_error
         self._metadata, self.summary = facts, summary
         if self._mark_file is not None:
-            self._mark_file.write(Mark(facts.get("log_id", ""), summary.batch))
+            self._mark_file.write(HighWaterMark(facts.get("log_id", ""), summary.batch))
 
-    def _apply_deletions(self, batch: Batch) -> LogSummary:
+    def _apply_deletions(self, batch: JournalWriteBatch) -> LogSummary:
         """Apply the batch's deletions. Return the summary of the remaining log, with the new batch number."""
         execute = self._db.execute
         summary = self.summary
         batch_number = summary.batch + 1
-        if not (batch.clear or batch.truncate_from is not None or batch.drop_before is not None):
+        if not (batch.clear or batch.truncate_from is not None or batch.drop_entries_before is not None):
             return LogSummary(batch_number, summary.first, summary.last, summary.base, summary.tail)
         first, last = summary.first, summary.last
         if batch.clear:
@@ -393,11 +395,11 @@ class SqliteStore:
             execute("DELETE FROM entries WHERE idx >= ?", (batch.truncate_from,))
             last = min(last, batch.truncate_from - 1)
         base, tail = summary.base, summary.tail
-        if batch.drop_before is not None:
-            if first < batch.drop_before <= last:
-                base = self._crc_at(batch.drop_before - 1)
-            execute("DELETE FROM entries WHERE idx < ?", (batch.drop_before,))
-            first = max(first, batch.drop_before)
+        if batch.drop_entries_before is not None:
+            if first < batch.drop_entries_before <= last:
+                base = self._crc_at(batch.drop_entries_before - 1)
+            execute("DELETE FROM entries WHERE idx < ?", (batch.drop_entries_before,))
+            first = max(first, batch.drop_entries_before)
         if not 0 < first <= last:
             return LogSummary(batch_number)
         if last != summary.last:
@@ -416,7 +418,7 @@ class SqliteStore:
         tail = summary.tail
         rows = []
         for entry in entries:
-            tail = crc(entry, tail)
+            tail = chained_entry_crc(entry, tail)
             rows.append((entry[1], entry[2], tail, entry[0]))
         self._db.executemany("INSERT INTO entries (idx, term, crc, data) VALUES (?, ?, ?, ?)", rows)
         return LogSummary(summary.batch, summary.first or entries[0][1], entries[-1][1], summary.base, tail)

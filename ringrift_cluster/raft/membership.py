@@ -20,16 +20,16 @@ from dataclasses import dataclass
 
 import msgspec
 
-from ringrift_cluster.raft.errors import DiskLost, NodeIdMismatch
+from ringrift_cluster.raft.errors import NodeIdMismatch, RaftLogLost
 from ringrift_cluster.raft.log import NO_OP, Journal
-from ringrift_cluster.raft.messages import Hello, Welcome
+from ringrift_cluster.raft.messages import HandshakeResponse, Hello
 from statemachine.replica import Configuration
 from statemachine.types import VoterInfo
 
 PROTOCOL = 1
 #: Rejections of non-voters are recorded only while fewer than this many rejections are stored.
 MAX_REFUSED = 16
-WELCOME = Welcome(reason="", detail="")
+WELCOME = HandshakeResponse(reason="", detail="")
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,16 +67,16 @@ class Membership:
         #: Nodes that receive entries although they are not in any configuration yet.
         self.invited: set[str] = set()
         self._listed: _ConfigurationView | None = None
-        stored_id, stored_voters = journal.fact("node_id"), journal.fact("voters")
+        stored_id, stored_voters = journal.get_metadata("node_id"), journal.get_metadata("voters")
         if stored_id and stored_id != node_id:
             raise NodeIdMismatch(
                 f"the data directory belongs to voter {stored_id}, but this node is {node_id}; "
                 "start this node with its own data directory"
             )
         if not stored_id and not bootstrap:
-            journal.set_fact("joining", "1")
-        journal.set_fact("node_id", node_id)
-        if stored_voters and journal.fact("admitted"):
+            journal.set_durable_metadata("joining", "1")
+        journal.set_durable_metadata("node_id", node_id)
+        if stored_voters and journal.get_metadata("admitted"):
             # This voter may have voted under the stored voter list, so command-line flags must not change which voters
             # it contains. Only a configuration entry in the log can replace it.
             configured_voters = {v.node: v for v in bootstrap}
@@ -86,11 +86,11 @@ class Membership:
         self._configurations.begin(() if self.joining else bootstrap, base)
         self._names = tuple(sorted(v.node for v in bootstrap))
         if bootstrap:
-            journal.set_fact("voters", msgspec.json.encode(bootstrap).decode())
-        if not journal.fact("log_id"):
-            journal.set_fact("log_id", log_id)
+            journal.set_durable_metadata("voters", msgspec.json.encode(bootstrap).decode())
+        if not journal.get_metadata("log_id"):
+            journal.set_durable_metadata("log_id", log_id)
         #: Each other voter's log ID, and whether that log has ever been seen as admitted.
-        self._known: dict[str, list[str | bool]] = json.loads(journal.fact("known_logs") or "{}")
+        self._known: dict[str, list[str | bool]] = json.loads(journal.get_metadata("known_logs") or "{}")
         self._admit_if_eligible()
 
     # Cluster configuration
@@ -139,16 +139,16 @@ class Membership:
     @property
     def cluster_id(self) -> str:
         """The cluster ID. Empty until this voter learns that the ID chosen by the first leader is committed."""
-        return self._journal.fact("cluster_id")
+        return self._journal.get_metadata("cluster_id")
 
     @property
     def log_id(self) -> str:
-        return self._journal.fact("log_id")
+        return self._journal.get_metadata("log_id")
 
     @property
     def joining(self) -> bool:
         """Whether this log was created to join an existing cluster and is not yet in a committed configuration."""
-        return self._journal.fact("joining") == "1"
+        return self._journal.get_metadata("joining") == "1"
 
     @property
     def admitted(self) -> bool:
@@ -159,7 +159,7 @@ class Membership:
         """Return whether the configuration record for this node ID refers to this voter's current log."""
         if own_record is None:
             return False
-        return own_record.log_id == self.log_id if own_record.log_id else self._journal.fact("admitted") == "1"
+        return own_record.log_id == self.log_id if own_record.log_id else self._journal.get_metadata("admitted") == "1"
 
     @property
     def listening(self) -> bool:
@@ -184,12 +184,12 @@ class Membership:
         view = self._configuration_view()
         own_record = view.own if committed is view.configuration else committed.of(self.node_id)
         if self._is_us(own_record):
-            self._journal.set_fact("joining", "")
-        elif not self.joining and not self._waits(committed):
+            self._journal.set_durable_metadata("joining", "")
+        elif not self.joining and not self._is_listed_without_log_id(committed):
             return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
         return None
 
-    def _waits(self, committed: Configuration) -> bool:
+    def _is_listed_without_log_id(self, committed: Configuration) -> bool:
         """Return whether the configuration lists this node without a log ID (an initial voter that starts late)."""
         own_record = committed.of(self.node_id)
         return own_record is not None and not own_record.log_id
@@ -209,7 +209,7 @@ class Membership:
             self.configuration.index,
         )
 
-    def judge(self, hello: Hello) -> Welcome:
+    def judge(self, hello: Hello) -> HandshakeResponse:
         """Accept or reject an authenticated peer, and record the log ID of an accepted peer.
 
         The response must not be sent until the journal's next batch is on disk.
@@ -220,20 +220,20 @@ class Membership:
                 self.refused[hello.node_id] = response.detail
         else:
             self.refused.pop(hello.node_id, None)
-            self._record(hello.node_id, hello.log_id, admitted=hello.admitted)
+            self._record_peer_log_id(hello.node_id, hello.log_id, admitted=hello.admitted)
         return response
 
-    def _record(self, peer: str, log_id: str, *, admitted: bool) -> None:
+    def _record_peer_log_id(self, peer: str, log_id: str, *, admitted: bool) -> None:
         was_admitted = admitted or self._known.get(peer) == [log_id, True]
         if self._known.get(peer) != [log_id, was_admitted]:
             self._known[peer] = [log_id, was_admitted]
-            self._journal.set_fact("known_logs", json.dumps(self._known, sort_keys=True))
+            self._journal.set_durable_metadata("known_logs", json.dumps(self._known, sort_keys=True))
 
-    def proved(self, peer: str) -> None:
+    def mark_peer_admitted(self, peer: str) -> None:
         """Record a peer's log as admitted after the peer acknowledged entries, which only an admitted log does."""
         log_record = self._known.get(peer)
         if log_record is not None and not log_record[1]:
-            self._record(peer, str(log_record[0]), admitted=True)
+            self._record_peer_log_id(peer, str(log_record[0]), admitted=True)
 
     def peer_log_id(self, peer: str) -> str:
         """Return a peer's latest log ID if that log was admitted or invited, or an empty string otherwise."""
@@ -242,16 +242,16 @@ class Membership:
         log_id, was_admitted = self._known.get(peer, ["", False])
         return str(log_id) if was_admitted or peer in self.invited else ""
 
-    def _judge(self, hello: Hello) -> Welcome:
+    def _judge(self, hello: Hello) -> HandshakeResponse:
         peer = hello.node_id
         if hello.protocol != PROTOCOL:
-            return Welcome(
+            return HandshakeResponse(
                 "protocol", f"{self.node_id} uses protocol version {PROTOCOL}, but {peer} uses {hello.protocol}"
             )
         if peer == self.node_id:
-            return Welcome("not_a_voter", f"{peer} is not configured as a peer voter of {self.node_id}")
+            return HandshakeResponse("not_a_voter", f"{peer} is not configured as a peer voter of {self.node_id}")
         if hello.cluster_id and self.cluster_id and hello.cluster_id != self.cluster_id:
-            return Welcome(
+            return HandshakeResponse(
                 "other_cluster",
                 f"{self.node_id} belongs to cluster {self.cluster_id}, but {peer} belongs to {hello.cluster_id}",
             )
@@ -264,15 +264,15 @@ class Membership:
         peer_records = [v for c in configurations for v in c.voters if v.node == peer]
         if not peer_records:
             if not committed.index:
-                return Welcome("not_a_voter", f"{peer} is not configured as a peer voter of {self.node_id}")
-            return Welcome(
+                return HandshakeResponse("not_a_voter", f"{peer} is not configured as a peer voter of {self.node_id}")
+            return HandshakeResponse(
                 "removed",
                 f"{peer} is not a voter of the cluster (current voters: {_format_voters(committed)}) and "
                 "continues as a "
                 f"follower; run `ringrift-node voters add {peer}` to make it a voter",
             )
         if not committed.index and not hello.configured and tuple(sorted(hello.voters)) != self._names:
-            return Welcome(
+            return HandshakeResponse(
                 "other_voters",
                 f"{self.node_id} is configured with the voters {', '.join(self._names)}, "
                 f"but {peer} is configured with {', '.join(hello.voters)}",
@@ -284,7 +284,7 @@ class Membership:
         # can be admitted.
         is_different_log = log_id != hello.log_id and (was_admitted or not hello.admitted)
         if is_different_log or all(v.log_id for v in peer_records):
-            return Welcome(
+            return HandshakeResponse(
                 "other_log",
                 f"{self.node_id} has another log ID for voter {peer}, whose disk was lost or replaced. "
                 f"Mount or restore the data directory of {peer}; if it is lost, run "
@@ -293,7 +293,7 @@ class Membership:
             )
         return WELCOME
 
-    def answered(self, hello: Hello, answer: Welcome) -> None:
+    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
         """Handle the peer's response to this voter's `Hello`.
 
         Raises DiskLost if the peer has a different log ID on record for this voter.
@@ -308,7 +308,7 @@ class Membership:
             if self.joining or hello.configured < self.configuration.index:
                 return
             if answer.reason == "other_log":
-                raise DiskLost(answer.detail)
+                raise RaftLogLost(answer.detail)
             if answer.reason == "removed":
                 self.dismissed = answer.detail
             return
@@ -331,18 +331,18 @@ class Membership:
             self._accepted_by.pop(peer, None)
 
     def _admit_if_eligible(self) -> None:
-        if self.joining or self._journal.fact("admitted"):
+        if self.joining or self._journal.get_metadata("admitted"):
             return
         others = [n for n in self._names if n != self.node_id]
         acceptance_count = sum(1 for peer in self._accepted_by if peer in others)
         is_new_cluster = not any(self._accepted_by.values()) and acceptance_count + 1 >= len(self._names) // 2 + 1
         is_recorded_by_majority = acceptance_count > len(others) / 2
         if is_new_cluster or is_recorded_by_majority:
-            self._journal.set_fact("admitted", "1")
+            self._journal.set_durable_metadata("admitted", "1")
 
     def learn_cluster_id(self, cluster_id: str) -> None:
         """Store the committed cluster ID."""
-        self._journal.set_fact("cluster_id", cluster_id)
+        self._journal.set_durable_metadata("cluster_id", cluster_id)
 
     def find_cluster_id(self, commit: int) -> None:
         """Set the cluster ID from the first committed no-op entry that has one. All voters get the same ID."""

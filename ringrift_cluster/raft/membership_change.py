@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
-from ringrift_cluster.raft.voter_list import reconfigure
+from ringrift_cluster.raft.voter_list import apply_configuration
 from statemachine.replica import (
     ChangeRefused,
     Configuration,
@@ -62,7 +62,7 @@ class MembershipChange:
     goal: int = 0
     since: float = 0.0
 
-    def applied_to(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
+    def resulting_voters(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
         """Return the voter list with this change applied."""
         new_voter = self.joins or self.moves
         unchanged_voters = [v for v in voters if v.node not in (self.goes, new_voter.node if new_voter else "")]
@@ -70,7 +70,7 @@ class MembershipChange:
 
 
 @dataclass(slots=True)
-class Changes:
+class MembershipChangeState:
     """The membership change in progress, if any, and the term and time at which this voter became leader."""
 
     running: MembershipChange | None = None
@@ -79,7 +79,7 @@ class Changes:
     #: The latest configuration that was found to contain every voter's log ID.
     complete: Configuration | None = None
 
-    def invitation(self) -> dict[str, str]:
+    def joining_node_address(self) -> dict[str, str]:
         """Return the node ID and Raft address of the node that is catching up, if any."""
         new_voter = self.running.joins if self.running is not None and not self.running.index else None
         return {} if new_voter is None else {new_voter.node: new_voter.raft}
@@ -111,14 +111,14 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
         voter.changes.running = MembershipChange(
             f"add {new.node}", request, [done], now + _precondition_timeout_s(voter), moves=new
         )
-        step(voter, now)
+        advance_change(voter, now)
     else:
         voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, joins=new)
         voter.membership.invited.add(new.node)
-        reconfigure(voter)
+        apply_configuration(voter)
 
 
-def remove(voter: Voter, node: str, request: str, done: Done) -> None:
+def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
     """Remove `node` from the voters."""
     configuration, now = voter.membership.configuration, voter.clock()
     if _deduplicate_request(voter, f"remove {node}", request, done):
@@ -136,7 +136,7 @@ def remove(voter: Voter, node: str, request: str, done: Done) -> None:
         voter.changes.running = MembershipChange(
             f"remove {node}", request, [done], now + _precondition_timeout_s(voter), goes=node
         )
-        step(voter, now)
+        advance_change(voter, now)
 
 
 def _deduplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
@@ -197,7 +197,7 @@ def _is_responsive(voter: Voter, peer: str, now: float) -> bool:
 
 
 def _is_unreachable(voter: Voter, peer: str, now: float) -> bool:
-    return now - voter.raft.answered_at.get(peer, 0.0) > 2 * voter.timing.election_min_s
+    return now - voter.raft.last_response_times.get(peer, 0.0) > 2 * voter.timing.election_min_s
 
 
 def _own_term_committed(voter: Voter) -> bool:
@@ -216,14 +216,14 @@ def _is_configuration_applied(voter: Voter) -> bool:
     )
 
 
-def step(voter: Voter, now: float) -> None:
+def advance_change(voter: Voter, now: float) -> None:
     """Advance the membership change, and add newly learned log IDs to the configuration. Call this in every turn."""
     changes, configuration = voter.changes, voter.membership.configuration
     if voter.raft.role != LEADER:
-        _abandon(voter)
+        _abandon_change(voter)
         return
     if changes.led_term != voter.raft.term:
-        _abandon(voter)
+        _abandon_change(voter)
         changes.led_term, changes.led_since = voter.raft.term, now
     change = changes.running
     if change is None or not configuration.index:
@@ -233,23 +233,23 @@ def step(voter: Voter, now: float) -> None:
     if change.index:
         configuration = voter.membership.configuration
         if _is_configuration_applied(voter) and configuration.index >= change.index:
-            _finish(voter, configuration)
+            _finish_change(voter, configuration)
     elif change.joins is not None:
-        _catch_up(voter, change, change.joins, now)
+        _track_catch_up(voter, change, change.joins, now)
     else:
         _remove_or_move(voter, change, now)
 
 
 def _remove_or_move(voter: Voter, change: MembershipChange, now: float) -> None:
-    voters = change.applied_to(voter.membership.configuration.voters)
+    voters = change.resulting_voters(voter.membership.configuration.voters)
     refusal = not_yet(voter, voters, now)
     if refusal is None:
-        _append(voter, change, voters)
+        _append_configuration(voter, change, voters)
     elif now >= change.deadline:
-        _finish(voter, refusal)
+        _finish_change(voter, refusal)
 
 
-def _catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
+def _track_catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
     """Track the new voter's catch-up rounds, and add it once a round takes less than an election timeout."""
     refusal: ChangeRefused | None = None
     match_index = voter.raft.match_index.get(new_voter.node, 0)
@@ -260,10 +260,10 @@ def _catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now:
             and now - change.since <= voter.timing.election_min_s
             and _is_responsive(voter, new_voter.node, now)
         ):
-            voters = change.applied_to(voter.membership.configuration.voters)
+            voters = change.resulting_voters(voter.membership.configuration.voters)
             refusal = not_yet(voter, voters, now)
             if refusal is None:
-                _append(voter, change, voters)
+                _append_configuration(voter, change, voters)
                 return
         change.goal, change.since = voter.journal.last_index, now
     if now >= change.deadline:
@@ -276,10 +276,10 @@ def _catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now:
         timeout_error = ChangeRefused(
             f"{new_voter.node} (Raft address {new_voter.raft}) did not catch up in time: {detail}; nothing was changed"
         )
-        _finish(voter, refusal or timeout_error)
+        _finish_change(voter, refusal or timeout_error)
 
 
-def _append(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
+def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
     change.index = voter.append_voters(voters, change.request)
     if change.joins is not None:
         voter.membership.invited.discard(change.joins.node)
@@ -305,35 +305,37 @@ def _record_log_ids(voter: Voter, now: float) -> None:
         voter.append_voters(voters, "")
 
 
-def _finish(voter: Voter, outcome: Outcome) -> None:
+def _finish_change(voter: Voter, outcome: Outcome) -> None:
     change, voter.changes.running = voter.changes.running, None
     if change is None:
         return
     if change.joins is not None:
         voter.membership.invited.discard(change.joins.node)
-        reconfigure(voter)
+        apply_configuration(voter)
     for done in change.waiting:
         done(outcome)
 
 
-def _abandon(voter: Voter) -> None:
+def _abandon_change(voter: Voter) -> None:
     change = voter.changes.running
     if change is None:
         return
     if change.index:
-        _finish(voter, OutcomeUnknown(f"the leader changed while '{change.text}' was in progress; retry the request"))
+        _finish_change(
+            voter, OutcomeUnknown(f"the leader changed while '{change.text}' was in progress; retry the request")
+        )
     else:
-        _finish(voter, NoLeader(f"the leader changed before '{change.text}' started; retry the request"))
+        _finish_change(voter, NoLeader(f"the leader changed before '{change.text}' started; retry the request"))
 
 
-def halt(voter: Voter, reason: str) -> None:
+def fail_pending_change(voter: Voter, reason: str) -> None:
     """Fail the membership change in progress because the voter is stopping."""
     change = voter.changes.running
     if change is not None:
-        _finish(voter, OutcomeUnknown(f"this voter stopped: {reason}") if change.index else Halted(reason))
+        _finish_change(voter, OutcomeUnknown(f"this voter stopped: {reason}") if change.index else Halted(reason))
 
 
-def states(voter: Voter) -> list[VoterState]:
+def voter_replication_states(voter: Voter) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
     return [_voter_state(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))]
@@ -350,7 +352,7 @@ def _voter_state(voter: Voter, name: str, now: float) -> VoterState:
         state, detail = "excluded", replication.excluded[name]
     elif _is_unreachable(voter, name, now):
         state, detail = "silent", membership.refused.get(name, "")
-    silent_ms = max(0, int((now - raft.answered_at.get(name, now)) * 1000))
+    silent_ms = max(0, int((now - raft.last_response_times.get(name, now)) * 1000))
     return VoterState(
         name, state, raft.match_index.get(name, 0), replication.applied_by.get(name, 0), silent_ms, detail
     )

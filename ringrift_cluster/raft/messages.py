@@ -89,7 +89,7 @@ class OfferSnapshot(Message, frozen=True, tag="snapshot"):
     sha256: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}$")]
 
 
-class FetchPart(Message, frozen=True, tag="part?"):
+class FetchSnapshotPart(Message, frozen=True, tag="part?"):
     index: Natural
     snapshot_term: Natural
     offset: Natural
@@ -121,11 +121,11 @@ class ForwardResult(Message, frozen=True):
     detail: str = ""
 
 
-class Forwarded(Message, frozen=True, tag="forwarded"):
+class ForwardedResults(Message, frozen=True, tag="forwarded"):
     items: list[ForwardResult]
 
 
-class HandOver(Message, frozen=True, tag="handover"):
+class TransferLeadership(Message, frozen=True, tag="handover"):
     """Asks the leader to transfer leadership to `target`, or to any voter if `target` is empty."""
 
     target: Name
@@ -152,13 +152,13 @@ class Hello(Message, frozen=True, tag="hello"):
     configured: Natural = 0
 
 
-class Proof(Message, frozen=True, tag="proof"):
+class HandshakeProof(Message, frozen=True, tag="proof"):
     """An HMAC-SHA256 over both `Hello` messages, keyed with the cluster secret. Empty if there is no secret."""
 
     mac: Annotated[bytes, Meta(max_length=64)]
 
 
-class Welcome(Message, frozen=True, tag="welcome"):
+class HandshakeResponse(Message, frozen=True, tag="welcome"):
     """The response to a `Hello`. Both fields are empty on acceptance, or give a reason code and an explanation."""
 
     reason: Name
@@ -174,14 +174,14 @@ Raft = (
     | PreVoteReply
     | TimeoutNow
     | OfferSnapshot
-    | FetchPart
+    | FetchSnapshotPart
     | SnapshotPart
     | ForwardProposals
-    | Forwarded
-    | HandOver
+    | ForwardedResults
+    | TransferLeadership
     | Ping
 )
-HandshakeMessage = Hello | Proof | Welcome
+HandshakeMessage = Hello | HandshakeProof | HandshakeResponse
 
 _encoder = msgspec.msgpack.Encoder()
 _raft: msgspec.msgpack.Decoder[Raft] = msgspec.msgpack.Decoder(Raft)

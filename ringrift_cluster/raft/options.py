@@ -65,7 +65,7 @@ class RaftLimits:
     disk_floor_bytes: int = 64 * MEBIBYTE
 
     @classmethod
-    def for_snapshots(cls, every_entries: int) -> RaftLimits:
+    def with_snapshot_interval(cls, every_entries: int) -> RaftLimits:
         """Return the default limits with a snapshot every `every_entries` entries, and half that many retained."""
         return cls(snapshot_entries=every_entries, tail_entries=every_entries // 2)
 

@@ -21,7 +21,7 @@ _NEVER = float("-inf")
 
 
 @dataclass(slots=True)
-class Election:
+class PreVoteState:
     """The pre-vote state of one voter, and the time of its last contact with the leader."""
 
     round: int = 0
@@ -107,7 +107,7 @@ def may_campaign(voter: Voter) -> bool:
     return voter.membership.admitted and (not voter.membership.others or bool(voter.connected_peers))
 
 
-def on_request(voter: Voter, sender: str, request: PreVote) -> None:
+def on_prevote_request(voter: Voter, sender: str, request: PreVote) -> None:
     granted = (
         voter.membership.may_vote
         and request.term > voter.raft.term
@@ -117,7 +117,7 @@ def on_request(voter: Voter, sender: str, request: PreVote) -> None:
     voter.links.send(sender, PreVoteReply(round=request.round, term=voter.raft.term, granted=granted))
 
 
-def on_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
+def on_prevote_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
     """Count a granted pre-vote. With a majority, make the election timeout expire at the next tick.
 
     A pre-vote is valid for one term only. If this voter has since voted for another candidate in that term, it must not
@@ -140,5 +140,5 @@ def _has_active_leader(voter: Voter) -> bool:
     if voter.raft.role != LEADER:
         return current_leader(voter) is not None and voter.election.heard_at > cutoff
     peers = voter.membership.others
-    response_count = sum(1 for peer, at in voter.raft.answered_at.items() if at > cutoff and peer in peers)
+    response_count = sum(1 for peer, at in voter.raft.last_response_times.items() if at > cutoff and peer in peers)
     return response_count + 1 >= voter.membership.quorum

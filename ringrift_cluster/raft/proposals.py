@@ -18,18 +18,18 @@ from dataclasses import dataclass
 import msgspec
 from msgspec import Struct
 
-from ringrift_cluster.raft.messages import Forwarded, ForwardProposals, ForwardResult, Message
+from ringrift_cluster.raft.messages import ForwardedResults, ForwardProposals, ForwardResult, Message
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
-from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.raft.status import RaftCounters
 from statemachine.commands import (
     FEATURE_LEVELS,
     CheckedCommand,
     Command,
     Once,
     Signed,
+    command_wire_name,
     decode_command,
-    kind_of,
-    level_of,
+    required_feature_level,
     unwrap_command,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES
@@ -68,23 +68,23 @@ class Proposal(Struct, eq=False):
 
 
 @dataclass(slots=True)
-class NewEntry:
+class UnappliedEntry:
     """An entry that this leader created and has not applied yet, with its encoded and decoded forms and proposals."""
 
     term: int
     data: bytes
-    decoded: Entry
+    cached_decoded_entry: Entry
     proposals: list[Proposal]
 
 
-class Proposals:
+class ProposalQueue:
     """The pending proposals of this voter's callers and of the voters that forward to it."""
 
     def __init__(
         self,
         limits: RaftLimits,
         timing: RaftTiming,
-        counters: Counters,
+        counters: RaftCounters,
         send: Callable[[str, Message], None],
         salt: int,
     ):
@@ -96,7 +96,7 @@ class Proposals:
         self._queue: deque[Proposal] = deque()
         self._queue_bytes = 0
         #: Entries that have been appended but not applied, by index.
-        self._in_flight: dict[int, NewEntry] = {}
+        self._in_flight: dict[int, UnappliedEntry] = {}
         self._in_flight_bytes = 0
         self._in_flight_commands = 0
         #: Forwarded proposals by sequence number, each with the leader that it was sent to.
@@ -120,7 +120,7 @@ class Proposals:
         """Queue the commands, or reject them immediately through `done`. An empty sequence is a read barrier."""
         size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _COMMAND_OVERHEAD * len(commands)
         proposal = Proposal(commands, now + timeout_s, done, now, size)
-        refusal = self._refusal(proposal)
+        refusal = self._rejection_error(proposal)
         if refusal is not None:
             self._counters.refusals[type(refusal).__name__.lower()] += 1
             proposal.end(refusal)
@@ -128,7 +128,7 @@ class Proposals:
         self._queue.append(proposal)
         self._queue_bytes += size
 
-    def _refusal(self, proposal: Proposal) -> ReplicaError | None:
+    def _rejection_error(self, proposal: Proposal) -> ReplicaError | None:
         if proposal.size_bytes > MAX_COMMAND_BYTES:
             largest = max(map(len, proposal.commands), default=0)
             if largest > MAX_COMMAND_BYTES:
@@ -151,8 +151,8 @@ class Proposals:
 
     # Creating entries on the leader
 
-    def next_entry(self, term: int, now: float, level: int, *, idle: bool) -> NewEntry | None:
-        """Build the next log entry from queued proposals, if any. The caller must pass its index to `appended`.
+    def next_entry(self, term: int, now: float, level: int, *, idle: bool) -> UnappliedEntry | None:
+        """Build the next log entry from queued proposals, if any. The caller must pass its index to `mark_appended`.
 
         `level` is the cluster's feature level, and `idle` means that all entries are committed. An idle leader advances
         the cluster clock with an empty entry, unless it is rejecting commands: a node must not be declared dead because
@@ -161,11 +161,11 @@ class Proposals:
         if self.held:
             return None
         while self._queue and self._has_capacity():
-            group, commands = self._next_group(now, level)
+            group, commands = self._dequeue_proposal_batch(now, level)
             if group:
-                return self._entry(term, now, group, commands)
+                return self._build_entry(term, now, group, commands)
         if idle and self.closed is None and not self._in_flight and now - self._stamped_at >= self._timing.clock_s:
-            return self._entry(term, now, [], [])
+            return self._build_entry(term, now, [], [])
         return None
 
     def _has_capacity(self) -> bool:
@@ -176,7 +176,7 @@ class Proposals:
             and self._in_flight_commands < limits.in_flight_commands
         )
 
-    def _next_group(self, now: float, level: int) -> tuple[list[Proposal], list[Command]]:
+    def _dequeue_proposal_batch(self, now: float, level: int) -> tuple[list[Proposal], list[Command]]:
         """Dequeue as many proposals as fit in one entry, and return them with their decoded commands.
 
         Expired and invalid proposals are rejected.
@@ -208,19 +208,19 @@ class Proposals:
             group.append(proposal)
         return group, commands
 
-    def _entry(self, term: int, now: float, group: list[Proposal], commands: list[Command]) -> NewEntry:
-        elapsed_ms = self.stamp(term, now)
+    def _build_entry(self, term: int, now: float, group: list[Proposal], commands: list[Command]) -> UnappliedEntry:
+        elapsed_ms = self.entry_timestamp_ms(term, now)
         data = encode_entry(term, elapsed_ms, [command for proposal in group for command in proposal.commands])
-        return NewEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
+        return UnappliedEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
 
-    def stamp(self, term: int, now: float) -> int:
+    def entry_timestamp_ms(self, term: int, now: float) -> int:
         """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term."""
         if self._clock_term != term:
             self._clock_term, self._clock_started_at = term, now
         self._stamped_at = now
         return int((now - self._clock_started_at) * 1000)
 
-    def appended(self, index: int, entry: NewEntry) -> None:
+    def mark_appended(self, index: int, entry: UnappliedEntry) -> None:
         """Record that the entry was appended to the log at `index`."""
         if index in self._in_flight:
             # An entry from an earlier term of this leader was removed from its log, but another voter may still have
@@ -231,12 +231,12 @@ class Proposals:
                 )
         self._in_flight[index] = entry
         self._in_flight_bytes += len(entry.data)
-        self._in_flight_commands += len(entry.decoded.commands)
+        self._in_flight_commands += len(entry.cached_decoded_entry.commands)
 
-    def decoded(self, index: int, term: int) -> Entry | None:
+    def cached_decoded_entry(self, index: int, term: int) -> Entry | None:
         """Return the decoded entry at `index` if this voter proposed it. An index and a term identify an entry."""
         entry = self._in_flight.get(index)
-        return entry.decoded if entry is not None and entry.term == term else None
+        return entry.cached_decoded_entry if entry is not None and entry.term == term else None
 
     # Forwarding to the leader
 
@@ -314,13 +314,13 @@ class Proposals:
                     OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
                 )
 
-    def _pop_in_flight(self, index: int) -> NewEntry:
+    def _pop_in_flight(self, index: int) -> UnappliedEntry:
         entry = self._in_flight.pop(index)
         self._in_flight_bytes -= len(entry.data)
-        self._in_flight_commands -= len(entry.decoded.commands)
+        self._in_flight_commands -= len(entry.cached_decoded_entry.commands)
         return entry
 
-    def _requeue(self, entry: NewEntry) -> None:
+    def _requeue(self, entry: UnappliedEntry) -> None:
         # Another leader's entry was committed at this index, so this entry never will be and is safe to retry.
         for proposal in reversed(entry.proposals):
             if not proposal.ended:
@@ -362,7 +362,7 @@ class Proposals:
                     self._result_callback(peer, number),
                 )
             else:
-                self._answer(peer, ForwardResult(number, 0, 0, [], "not_leader"))
+                self._queue_forward_result(peer, ForwardResult(number, 0, 0, [], "not_leader"))
 
     def _result_callback(self, peer: str, number: int) -> Callable[[Outcome], None]:
         def answer(outcome: Outcome) -> None:
@@ -371,11 +371,11 @@ class Proposals:
             else:
                 refusal = _REFUSALS.get(type(outcome), "invalid")
                 result = ForwardResult(number, 0, 0, [], refusal, str(outcome))
-            self._answer(peer, result)
+            self._queue_forward_result(peer, result)
 
         return answer
 
-    def _answer(self, peer: str, result: ForwardResult) -> None:
+    def _queue_forward_result(self, peer: str, result: ForwardResult) -> None:
         self._answers.setdefault(peer, []).append(result)
 
     @property
@@ -387,9 +387,9 @@ class Proposals:
         """Send the results of forwarded proposals to the voters that forwarded them."""
         answers, self._answers = self._answers, {}
         for peer, results in answers.items():
-            self._send(peer, Forwarded(results))
+            self._send(peer, ForwardedResults(results))
 
-    def on_forward_results(self, peer: str, forwarded: Forwarded) -> None:
+    def on_forward_results(self, peer: str, forwarded: ForwardedResults) -> None:
         for result in forwarded.items:
             leader, proposal = self._forwarded.get(result.number, ("", None))
             if proposal is None or leader != peer:
@@ -430,10 +430,10 @@ def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
         command_type = type(command)
         if command_type not in _ALWAYS_CHECKED_TYPES and command_type not in FEATURE_LEVELS:
             continue
-        required_level = level_of(command)
+        required_level = required_feature_level(command)
         if required_level > level:
             # A node that runs an older release could not read the entry.
-            name = kind_of(command)
+            name = command_wire_name(command)
             return (
                 f"the command {name} requires feature level {required_level}, but the cluster is at level {level}; "
                 "raise the feature level first"

@@ -35,7 +35,7 @@ COMMIT_BROADCAST_DELAY_S = 0.005
 _NEVER = float("inf")
 
 
-class Environment(threading.local):
+class ClockAndRandomSource(threading.local):
     """The monotonic clock (in seconds) and random source for pysyncobj in this thread. The simulation sets both."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Environment(threading.local):
         self.rng: random.Random = random.Random()
 
 
-environment = Environment()
+environment = ClockAndRandomSource()
 
 
 class _Random:
@@ -54,7 +54,7 @@ class _Random:
         return environment.rng.random()
 
 
-class OpaqueCommands:
+class RawBytesPickler:
     """A replacement for `pickle` that treats commands as raw bytes, so no network or disk data is ever unpickled.
 
     `loads` returns a call of replicated method 0, the only replicated method, with the bytes as its argument.
@@ -94,7 +94,7 @@ REPLACED: dict[str, Any] = {
     "createJournal": lambda journal: journal,
     "monotonicTime": lambda: environment.clock(),
     "random": _Random,
-    "pickle": OpaqueCommands,
+    "pickle": RawBytesPickler,
     "createPoller": lambda kind: _NoPoller(),
     "PIPE_NOTIFIER_ENABLED": False,
 }
@@ -140,7 +140,7 @@ def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
     }
 
 
-class LibraryNode(str, Node):  # type: ignore[misc]
+class SyncObjNode(str, Node):  # type: ignore[misc]
     """A voter's node ID that also serves as its pysyncobj `Node`.
 
     pysyncobj looks up nodes dozens of times per command. Subclassing `str` makes this fast, because a string caches its
@@ -150,8 +150,8 @@ class LibraryNode(str, Node):  # type: ignore[misc]
     __slots__ = ()
 
 
-#: Returns the cached `LibraryNode` for a node ID.
-library_node = lru_cache(maxsize=1024)(LibraryNode)
+#: Returns the cached `SyncObjNode` for a node ID.
+library_node = lru_cache(maxsize=1024)(SyncObjNode)
 
 # The private `SyncObj` attributes that this module reads or sets.
 TERM = "_SyncObj__raftCurrentTerm"
@@ -222,15 +222,15 @@ class SyncObjState:
     def deadline(self, at: float) -> None:
         self._state[ELECTION_DEADLINE] = at
 
-    def end_transfer(self) -> None:
+    def clear_transfer_flag(self) -> None:
         """Clear the leadership transfer flag, so that `AppendEntries` messages reset the election timeout again."""
         self._state[TRANSFERRING] = False
 
-    def send_soon(self) -> None:
+    def append_on_next_tick(self) -> None:
         """Make the leader send `AppendEntries` at the next tick instead of at the next heartbeat."""
         self._state[NEXT_APPEND_AT] = 0.0
 
-    def send_by(self, at: float) -> None:
+    def set_append_deadline(self, at: float) -> None:
         """Make the leader send `AppendEntries` no later than the first tick after `at`."""
         self._state[NEXT_APPEND_AT] = min(self._state[NEXT_APPEND_AT], at)
 
@@ -245,7 +245,7 @@ class SyncObjState:
         return match_indexes
 
     @property
-    def answered_at(self) -> dict[str, float]:
+    def last_response_times(self) -> dict[str, float]:
         """The time of each voter's last response. Valid only on the leader."""
         response_times: dict[str, float] = self._state[ANSWERED_AT]
         return response_times
@@ -260,13 +260,13 @@ class SyncObjState:
             {library_node(name) for name in observers},
         )
         all_nodes = voter_nodes | observer_nodes
-        for progress_table in (self.next_index, self.match_index, self.answered_at):
+        for progress_table in (self.next_index, self.match_index, self.last_response_times):
             for node in [n for n in progress_table if n not in all_nodes]:
                 del progress_table[node]
         for node in all_nodes:
             self.next_index.setdefault(node, next_index)
             self.match_index.setdefault(node, 0)
-            self.answered_at.setdefault(node, now)
+            self.last_response_times.setdefault(node, now)
         self._state[VOTERS] = voter_nodes
         self._state[OBSERVERS] = observer_nodes
 
@@ -286,7 +286,7 @@ class OutboundMessages(Transport):  # type: ignore[misc]
         super().__init__(None, None, [])
         self._give = send
 
-    def send(self, node: LibraryNode, message: dict[str, Any]) -> bool:
+    def send(self, node: SyncObjNode, message: dict[str, Any]) -> bool:
         self._give(node, message)
         return True
 
@@ -321,7 +321,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         self._transport = OutboundMessages(send)
         nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
-        super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=LibraryNode, transport=self._transport)
+        super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=SyncObjNode, transport=self._transport)
         self.state = SyncObjState(self)
         self.state.set_serializer(_NoSerializer())
 
@@ -352,7 +352,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
             if environment.clock() > deadline:
                 break
         if first <= last:
-            state.send_by(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
+            state.set_append_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
         return first <= last and self._urgent()
 
     def receive(self, peer: str, message: dict[str, Any]) -> None:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ringrift_cluster.raft import prevote
-from ringrift_cluster.raft.errors import Diverged
+from ringrift_cluster.raft.errors import LogDiverged
 from ringrift_cluster.raft.log import CONFIGURATION, NO_OP, REGULAR
 from ringrift_cluster.raft.messages import (
     AppendEntries,
@@ -45,7 +45,7 @@ MAX_TERM_JUMP = 2**24
 
 
 @dataclass(slots=True)
-class Replication:
+class ReplicationState:
     """The message and replication state that a voter tracks in addition to pysyncobj's own state."""
 
     #: Outgoing messages that are waiting for the next disk sync.
@@ -70,13 +70,13 @@ class Replication:
 # Outgoing messages from pysyncobj
 
 
-def send(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def send_library_message(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     """Translate and send a pysyncobj message. Votes and acknowledgements wait until the journal is durable."""
     match message["type"]:
         case "append_entries":
             _send_append(voter, peer, message)
         case "next_node_idx":
-            reply(voter, peer, message["next_node_idx"], success=message["success"])
+            send_append_reply(voter, peer, message["next_node_idx"], success=message["success"])
         case "request_vote":
             emit(voter, peer, RequestVote(message["term"], message["last_log_index"], message["last_log_term"]))
         case "response_vote":
@@ -84,7 +84,7 @@ def send(voter: Voter, peer: str, message: dict[str, Any]) -> None:
         case "timeout_now":
             voter.links.send(peer, TimeoutNow(message["term"]))
         case kind:
-            raise Diverged(f"pysyncobj tried to send a message of the unsupported type {kind}")
+            raise LogDiverged(f"pysyncobj tried to send a message of the unsupported type {kind}")
 
 
 def emit(voter: Voter, peer: str, message: Message) -> None:
@@ -95,14 +95,14 @@ def emit(voter: Voter, peer: str, message: Message) -> None:
         voter.links.send(peer, message)
 
 
-def release(voter: Voter) -> None:
+def send_deferred_messages(voter: Voter) -> None:
     """Send the messages that were waiting for the disk sync. Call this after the journal's batch is durable."""
     held, voter.replication.held = voter.replication.held, []
     for peer, message in held:
         voter.links.send(peer, message)
 
 
-def reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
+def send_append_reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
     """Respond to `AppendEntries` with the current term, so that a delayed reply cannot count in a later term."""
     raft = voter.raft
     emit(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
@@ -110,7 +110,7 @@ def reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
 
 def _send_append(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     if "transmission" in message:
-        raise Diverged("pysyncobj tried to split an entry into chunks, but entries should never be that large")
+        raise LogDiverged("pysyncobj tried to split an entry into chunks, but entries should never be that large")
     if "serialized" in message:
         _offer_snapshot(voter, peer, message["term"])
         return
@@ -123,7 +123,7 @@ def _send_append(voter: Voter, peer: str, message: dict[str, Any]) -> None:
 def _offer_snapshot(voter: Voter, peer: str, term: int) -> None:
     snapshot = voter.snapshots.latest
     if snapshot is None:
-        raise Diverged(f"{peer} needs entries that this voter has compacted, but there is no snapshot to send")
+        raise LogDiverged(f"{peer} needs entries that this voter has compacted, but there is no snapshot to send")
     offer = OfferSnapshot(term, snapshot.index, snapshot.term, snapshot.size_bytes, snapshot.sha256)
     voter.links.send(peer, offer)
     # pysyncobj would resend the offer in a loop for a whole heartbeat interval, so treat the voter as up to date. Until
@@ -134,24 +134,24 @@ def _offer_snapshot(voter: Voter, peer: str, term: int) -> None:
 # Incoming messages from other voters
 
 
-def connected(voter: Voter, peer: str) -> None:
+def on_peer_connected(voter: Voter, peer: str) -> None:
     raft = voter.raft
     if raft.role == LEADER and peer in raft.match_index:
         # Messages in flight on the old connection are lost, so resume after the match index. If the voter has not
         # responded to this leader yet, its first rejection will show where to resume.
         raft.next_index[peer] = (raft.match_index[peer] or voter.journal.last_index) + 1
-        raft.send_soon()
+        raft.append_on_next_tick()
     voter.replication.last_backoff.pop(peer, None)
     voter.sync_obj.peer_connected(peer)
 
 
-def disconnected(voter: Voter, peer: str) -> None:
+def on_peer_disconnected(voter: Voter, peer: str) -> None:
     voter.sync_obj.peer_disconnected(peer)
     if voter.raft.leader_id == peer:
         prevote.on_leader_disconnected(voter)
 
 
-def receive(voter: Voter, peer: str, message: Message) -> None:
+def handle_peer_message(voter: Voter, peer: str, message: Message) -> None:
     """Handle one message from another voter."""
     raft, refusals = voter.raft, voter.counters.refusals
     if peer in voter.replication.excluded:
@@ -174,47 +174,47 @@ def receive(voter: Voter, peer: str, message: Message) -> None:
                 "last_log_index": message.last_index,
                 "last_log_term": message.last_term,
             }
-            deliver(voter, peer, request)
+            deliver_to_pysyncobj(voter, peer, request)
         case Vote():
             _on_vote(voter, peer, message)
         case PreVote():
-            prevote.on_request(voter, peer, message)
+            prevote.on_prevote_request(voter, peer, message)
         case PreVoteReply():
             if message.term > raft.term:
-                observe(voter, message.term)
+                adopt_higher_term(voter, message.term)
             else:
-                prevote.on_reply(voter, peer, message)
+                prevote.on_prevote_reply(voter, peer, message)
         case TimeoutNow():
             if message.term >= raft.term and raft.leader_id == peer:
                 voter.election.timeout_now_term = raft.term
-            deliver(voter, peer, {"type": "timeout_now", "term": message.term})
+            deliver_to_pysyncobj(voter, peer, {"type": "timeout_now", "term": message.term})
         case OfferSnapshot():
             on_offer(voter, peer, message)
         case _:
             refusals["unexpected"] += 1
 
 
-def deliver(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def deliver_to_pysyncobj(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     """Pass a message to pysyncobj."""
     raft = voter.raft
     term, role = raft.term, raft.role
     voter.sync_obj.receive(peer, message)
     if raft.term > term:
         # A `TimeoutNow` request is valid only in the term in which it was sent (G16).
-        raft.end_transfer()
+        raft.clear_transfer_flag()
     if role == LEADER and raft.role != LEADER:
         # The election deadline was set before this voter became leader and has long expired.
         prevote.reset_election_timeout(voter)
 
 
-def observe(voter: Voter, term: int) -> None:
+def adopt_higher_term(voter: Voter, term: int) -> None:
     """Advance to a higher term without voting in it.
 
     This is done by passing pysyncobj a vote request from a candidate whose log is behind every other log.
     """
     if term > voter.raft.term:
         request = {"type": "request_vote", "term": term, "last_log_index": -1, "last_log_term": -1}
-        deliver(voter, voter.node_id, request)
+        deliver_to_pysyncobj(voter, voter.node_id, request)
 
 
 def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
@@ -228,25 +228,25 @@ def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
         voter.counters.refusals["double_vote"] += 1
         return
     voter.replication.votes = (vote.term, voters | {peer})
-    deliver(voter, peer, {"type": "response_vote", "term": vote.term})
+    deliver_to_pysyncobj(voter, peer, {"type": "response_vote", "term": vote.term})
 
 
 # Log replication: receiving side
 
 
-def heartbeat(voter: Voter, peer: str, term: int, commit: int) -> None:
+def deliver_heartbeat(voter: Voter, peer: str, term: int, commit: int) -> None:
     """Pass pysyncobj a heartbeat with the leader's term and a commit index, but no entries."""
-    deliver(voter, peer, {"type": "append_entries", "term": term, "commit_index": commit})
+    deliver_to_pysyncobj(voter, peer, {"type": "append_entries", "term": term, "commit_index": commit})
 
 
-def from_leader(voter: Voter, peer: str, term: int) -> bool:
+def accept_leader(voter: Voter, peer: str, term: int) -> bool:
     """Accept `peer` as leader and return True, unless its term is stale. A stale leader is sent the current term."""
     if term < voter.raft.term:
         voter.counters.refusals["old_term"] += 1
-        reply(voter, peer, 1, success=False)
+        send_append_reply(voter, peer, 1, success=False)
         return False
     if term == voter.raft.term and voter.raft.role == LEADER:
-        raise Diverged(f"both {peer} and this voter are leaders in term {term}; the cluster is inconsistent")
+        raise LogDiverged(f"both {peer} and this voter are leaders in term {term}; the cluster is inconsistent")
     prevote.record_leader_contact(voter)
     return True
 
@@ -255,13 +255,15 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
     if not _is_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
-    if not from_leader(voter, peer, append.term):
+    if not accept_leader(voter, peer, append.term):
         return
     journal, raft = voter.journal, voter.raft
     journal.committed = max(raft.commit, raft.applied)
     entries: list[LogEntry] = append.entries
     matching_count = 0
-    while matching_count < len(entries) and has(voter, entries[matching_count][1], entries[matching_count][2]):
+    while matching_count < len(entries) and log_contains_entry(
+        voter, entries[matching_count][1], entries[matching_count][2]
+    ):
         matching_count += 1
     previous = (
         (entries[matching_count - 1][1], entries[matching_count - 1][2])
@@ -269,21 +271,21 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
         else (append.prev_index, append.prev_term)
     )
     new_entries = entries[matching_count:]
-    matches = has(voter, *previous)
+    matches = log_contains_entry(voter, *previous)
     conflict_index = previous[0] if not matches else new_entries[0][1] if new_entries else journal.last_index + 1
     if conflict_index <= journal.committed:
-        raise Diverged(
+        raise LogDiverged(
             f"committed entry {conflict_index} differs between this voter and {peer}, "
             f"the leader of term {append.term}; "
             "one of them has lost or altered data"
         )
     if not matches:
-        heartbeat(voter, peer, append.term, raft.commit)
-        reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
+        deliver_heartbeat(voter, peer, append.term, raft.commit)
+        send_append_reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
         return
     if not new_entries:
-        heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous[0])))
-        reply(voter, peer, previous[0] + 1, success=True)
+        deliver_heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous[0])))
+        send_append_reply(voter, peer, previous[0] + 1, success=True)
         return
     message = {
         "type": "append_entries",
@@ -293,10 +295,10 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
         "prevLogIdx": previous[0],
         "prevLogTerm": previous[1],
     }
-    deliver(voter, peer, message)
+    deliver_to_pysyncobj(voter, peer, message)
 
 
-def has(voter: Voter, index: int, term: int) -> bool:
+def log_contains_entry(voter: Voter, index: int, term: int) -> bool:
     """Return whether the log contains this entry. Compacted entries are committed, so they always match."""
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
@@ -321,14 +323,14 @@ def _is_valid_configuration(index: int, data: bytes) -> bool:
 
 
 def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
-    if not from_leader(voter, peer, offer.term):
+    if not accept_leader(voter, peer, offer.term):
         return
-    heartbeat(voter, peer, offer.term, voter.raft.commit)
+    deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
     committed_index = max(voter.raft.commit, voter.raft.applied)
     if offer.index <= committed_index or voter.journal.term_at(offer.index) == offer.snapshot_term:
-        reply(voter, peer, offer.index + 1, success=True)
+        send_append_reply(voter, peer, offer.index + 1, success=True)
     else:
-        voter.fetch.want(peer, offer, voter.clock())
+        voter.fetch.start_download(peer, offer, voter.clock())
 
 
 # Log replication: leader side
@@ -337,7 +339,7 @@ def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
     raft, replication, refusals = voter.raft, voter.replication, voter.counters.refusals
     if answer.term > raft.term:
-        observe(voter, answer.term)
+        adopt_higher_term(voter, answer.term)
         return
     if answer.term < raft.term or raft.role != LEADER:
         refusals["stale_reply"] += 1
@@ -362,7 +364,7 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         return
     if answer.success:
         previous_next_index = raft.next_index[peer]
-        deliver(voter, peer, _next_index(answer.next_index, success=True))
+        deliver_to_pysyncobj(voter, peer, _next_index_message(answer.next_index, success=True))
         raft.next_index[peer] = max(previous_next_index, answer.next_index, raft.match_index[peer] + 1)
         return
     retry_index = max(answer.next_index, match_index + 1, 2)
@@ -374,12 +376,12 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         and now - last_backoff[2] < voter.timing.heartbeat_s
     ):
         # Several in-flight appends were rejected for the same gap, and the leader has already backed off for it.
-        raft.answered_at[peer] = now
+        raft.last_response_times[peer] = now
         return
     replication.last_backoff[peer] = (retry_index, match_index, now)
-    deliver(voter, peer, _next_index(retry_index, success=False))
-    raft.send_soon()
+    deliver_to_pysyncobj(voter, peer, _next_index_message(retry_index, success=False))
+    raft.append_on_next_tick()
 
 
-def _next_index(index: int, *, success: bool) -> dict[str, Any]:
+def _next_index_message(index: int, *, success: bool) -> dict[str, Any]:
     return {"type": "next_node_idx", "next_node_idx": index, "reset": not success, "success": success}

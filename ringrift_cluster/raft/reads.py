@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ringrift_cluster.raft.options import RaftTiming
-from ringrift_cluster.raft.proposals import Outcome, Proposals
+from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
 from statemachine.machine import StateMachine
 from statemachine.replica import Busy, Consistency, Halted, NoLeader, Proposed, ReplicaError, Stale
 
@@ -22,14 +22,14 @@ class _WaitingRead:
     reader: Reader
 
 
-class Reads:
+class PendingReads:
     """The pending reads of one voter.
 
     A linearizable read waits for a barrier: an entry without commands that is proposed after the read arrives and is
     applied on this voter before the read runs. All reads in one turn share a barrier.
     """
 
-    def __init__(self, proposals: Proposals, timing: RaftTiming, clock: Callable[[], float]) -> None:
+    def __init__(self, proposals: ProposalQueue, timing: RaftTiming, clock: Callable[[], float]) -> None:
         self._proposals = proposals
         self._timing = timing
         self._clock = clock
@@ -49,7 +49,7 @@ class Reads:
         else:
             self._waiting.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
 
-    def start_barriers(self, now: float) -> None:
+    def propose_read_barrier(self, now: float) -> None:
         """Propose one barrier for all linearizable reads that arrived since the last turn."""
         if not self._for_barrier:
             return
@@ -84,11 +84,11 @@ class Reads:
             if applied >= read.at_least and fresh:
                 read.reader(machine)
             elif now >= read.deadline:
-                read.reader(self._stale(read, applied, contact_age_s))
+                read.reader(self._stale_read_error(read, applied, contact_age_s))
             else:
                 self._waiting.append(read)
 
-    def _stale(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
+    def _stale_read_error(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
         if applied < read.at_least:
             return Stale(f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})")
         return Stale(

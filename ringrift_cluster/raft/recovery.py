@@ -21,10 +21,10 @@ from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, Ra
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.log_store import SqliteStore
 from ringrift_cluster.raft.snapshots import SnapshotDir, load
-from ringrift_cluster.raft.verify import VerifyReport, verify
+from ringrift_cluster.raft.verify import VerifyReport, verify_data_dir
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header, freeze, header
+from statemachine.snapshot_format import Header, build_header, freeze_state
 from statemachine.types import VoterInfo
 
 
@@ -46,7 +46,7 @@ class NewCluster:
 
 
 @dataclass(slots=True)
-class Survivor:
+class RecoveredState:
     """The state that can be recovered from a voter's files, as of the last readable entry."""
 
     report: VerifyReport
@@ -55,7 +55,7 @@ class Survivor:
     lost: list[str] = field(default_factory=list)
 
 
-def survivor(data_dir: Path, node: str) -> Survivor:
+def read_surviving_state(data_dir: Path, node: str) -> RecoveredState:
     """Recover as much state as possible by applying every readable entry, including uncommitted entries.
 
     Raises RecoveryRefused if the directory does not contain the voter `node`, and DataDirLocked if the node is running.
@@ -63,15 +63,15 @@ def survivor(data_dir: Path, node: str) -> Survivor:
     paths = DataDir(data_dir)
     if not paths.raft.is_dir():
         raise RecoveryRefused(f"{data_dir} does not contain a voter's files ({paths.raft} is missing)")
-    report = verify(data_dir)
+    report = verify_data_dir(data_dir)
     if report.node_id not in ("", node):
         raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; pass that name to --keep")
     # Omit the usual repair instructions, because they rely on the other voters.
-    recovered = Survivor(
+    recovered = RecoveredState(
         report, _newest_snapshot(paths), [_strip_repair_instructions(damage) for damage in report.damages]
     )
     try:
-        _replay(paths, recovered)
+        _replay_journal(paths, recovered)
     except JournalDamaged as damage:
         if (problem := _strip_repair_instructions(str(damage))) not in recovered.lost:
             recovered.lost.append(problem)
@@ -94,7 +94,7 @@ def _newest_snapshot(paths: DataDir) -> StateMachine:
     return StateMachine()
 
 
-def _replay(paths: DataDir, recovered: Survivor) -> None:
+def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
     """Apply the journal entries after the snapshot, stopping at the first corrupt entry."""
     machine = recovered.machine
     expected_index = machine.index + 1
@@ -118,14 +118,14 @@ def _replay(paths: DataDir, recovered: Survivor) -> None:
         store.close()
 
 
-def recover(data_dir: Path, voter: VoterInfo, recovered: Survivor) -> NewCluster:
+def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState) -> NewCluster:
     """Create a new cluster from a surviving voter's state. The old files are kept in a sibling directory.
 
     Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
     paths = DataDir(data_dir)
     report = recovered.report
-    with paths.exclusive():
+    with paths.exclusive_lock():
         term = max(report.term, recovered.machine.term)
         new_cluster = _stage_new_cluster(paths, voter, recovered.machine, term, report.cluster_id, "quorum was lost")
         old_files_dir = data_dir / f"raft.before-{new_cluster.cluster_id[:8]}"
@@ -133,7 +133,7 @@ def recover(data_dir: Path, voter: VoterInfo, recovered: Survivor) -> NewCluster
     return replace(new_cluster, kept=str(old_files_dir))
 
 
-def restore(
+def restore_from_backup(
     data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine, add_files: Callable[[], None] = lambda: None
 ) -> NewCluster:
     """Create a new cluster from a backup, in a directory that does not contain a voter's files.
@@ -152,7 +152,7 @@ def restore(
     if machine.index == 0:
         raise RecoveryRefused("the backup contains an empty cluster; start a new cluster instead")
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with paths.exclusive():
+    with paths.exclusive_lock():
         add_files()
         new_cluster = _stage_new_cluster(
             paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}"
@@ -161,34 +161,34 @@ def restore(
     return new_cluster
 
 
-def _staging(paths: DataDir) -> DataDir:
+def _staging_dir(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.new")
 
 
-def _completed_staging(paths: DataDir) -> DataDir:
+def _completed_staging_dir(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.complete")
 
 
 def _install_new_files(paths: DataDir, kept: Path | None = None) -> None:
     """Replace the voter's files with the new ones. Move the old files to `kept`, or delete them if it is None."""
-    new_paths = _completed_staging(paths)
+    new_paths = _completed_staging_dir(paths)
     shutil.rmtree(new_paths.root, ignore_errors=True)
-    _staging(paths).root.rename(new_paths.root)
+    _staging_dir(paths).root.rename(new_paths.root)
     sync_directory(paths.root)
     if kept is not None:
         paths.raft.rename(kept)
     else:
         shutil.rmtree(paths.raft, ignore_errors=True)
-    finish(paths.root)
+    finish_interrupted_recovery(paths.root)
 
 
-def finish(data_dir: Path) -> None:
-    """Move the new files into place if a crash interrupted `recover` or `restore`. Raises OSError.
+def finish_interrupted_recovery(data_dir: Path) -> None:
+    """Move the new files into place if a crash interrupted `recover_cluster` or `restore_from_backup`. Raises OSError.
 
     Without this step, the voter would start with an empty log.
     """
     paths = DataDir(data_dir)
-    new_paths = _completed_staging(paths)
+    new_paths = _completed_staging_dir(paths)
     if new_paths.raft.exists() and not paths.raft.exists():
         new_paths.raft.rename(paths.raft)
         new_paths.root.rmdir()
@@ -199,7 +199,7 @@ def _stage_new_cluster(
     paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> NewCluster:
     """Write the new voter's files to a temporary directory, which is removed on failure."""
-    staging = _staging(paths)
+    staging = _staging_dir(paths)
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
         return _write_files(staging, voter, machine, term, old_cluster_id, reason)
@@ -215,9 +215,9 @@ def _write_files(
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
     machine.begin_new_cluster(cluster_id, voter, reason)
-    frozen = freeze(machine)
+    frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots)
-    snapshots.adopt(snapshots.write(frozen, header(frozen, cluster_id, (voter.node,))))
+    snapshots.adopt(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
     store = SqliteStore(staging.journal)
     try:
         journal = Journal(store.load())
@@ -225,7 +225,7 @@ def _write_files(
         journal.setCurrentTerm(term, None)
         facts = {"node_id": voter.node, "log_id": voter.log_id, "cluster_id": cluster_id, "admitted": "1"}
         for name, value in facts.items():
-            journal.set_fact(name, value)
+            journal.set_durable_metadata(name, value)
         batch = journal.take()
         if batch is not None:
             store.write(batch)
@@ -238,21 +238,21 @@ def _write_files(
 
 def read_metadata(data_dir: Path) -> dict[str, str]:
     """Return the metadata (term, vote, IDs and so on) in a stopped voter's journal. Raises JournalDamaged."""
-    store = _store(DataDir(data_dir))
+    store = _open_read_only_store(DataDir(data_dir))
     try:
         return store.facts()
     finally:
         store.close()
 
 
-def read_offline(data_dir: Path, index: int | None = None) -> StateMachine:
+def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine:
     """Rebuild the state at `index` from the snapshot and the journal. Default: the stored commit index.
 
     The stored commit index may be up to a second old. Raises JournalDamaged, or LookupError if the files cannot
     reproduce the state at `index`.
     """
     paths = DataDir(data_dir)
-    store = _store(paths)
+    store = _open_read_only_store(paths)
     try:
         stored = store.load()
     finally:
@@ -283,7 +283,7 @@ def read_offline(data_dir: Path, index: int | None = None) -> StateMachine:
     return machine
 
 
-def _store(paths: DataDir) -> SqliteStore:
+def _open_read_only_store(paths: DataDir) -> SqliteStore:
     if not paths.journal.is_file():
         raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal} is missing)")
     return SqliteStore(paths.journal, read_only=True)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, NoReturn
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sha256_of, sync_descriptor
 from ringrift_cluster.raft import pysyncobj_guard, snapshots
-from ringrift_cluster.raft.errors import DiskFailed, Diverged, JournalDamaged
-from ringrift_cluster.raft.messages import FetchPart, Message, OfferSnapshot, SnapshotPart
+from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged, LogDiverged
+from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load
 from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
@@ -37,7 +37,7 @@ class _Transfer:
     complete: bool = False
 
 
-class Fetch:
+class SnapshotDownloader:
     """Downloads one snapshot at a time. A failed download is discarded and restarts with the leader's next offer."""
 
     def __init__(self, directory: Path, send: Callable[[str, Message], None]) -> None:
@@ -45,7 +45,7 @@ class Fetch:
         self._send = send
         self._transfer: _Transfer | None = None
 
-    def want(self, peer: str, offer: OfferSnapshot, now: float) -> None:
+    def start_download(self, peer: str, offer: OfferSnapshot, now: float) -> None:
         """Start or resume the download of an offered snapshot that this voter needs."""
         transfer = self._transfer
         if transfer is not None:
@@ -74,7 +74,7 @@ class Fetch:
     def _ask(self, transfer: _Transfer, now: float) -> None:
         transfer.asked_at = now
         offer = transfer.offer
-        self._send(transfer.peer, FetchPart(offer.index, offer.snapshot_term, transfer.offset))
+        self._send(transfer.peer, FetchSnapshotPart(offer.index, offer.snapshot_term, transfer.offset))
 
     def take(self, peer: str, part: SnapshotPart, now: float) -> SnapshotFile | None:
         """Store one chunk. Return the file, not yet verified or synced, once it is complete."""
@@ -130,7 +130,7 @@ def _raise_disk_failed(path: Path, error: OSError) -> NoReturn:
     raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error
 
 
-def send_chunk(voter: Voter, peer: str, request: FetchPart) -> None:
+def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
     """Send the requested chunk of a snapshot to a voter."""
     index, term, now = request.index, request.snapshot_term, voter.clock()
     data = voter.snapshots.part(index, term, request.offset, voter.config.limits.part_bytes, now)
@@ -138,10 +138,10 @@ def send_chunk(voter: Voter, peer: str, request: FetchPart) -> None:
     if data:
         voter.compaction.reading[peer] = (index, now)
     if request.offset == 0:
-        snapshots.check_source(voter, peer, index, term)
+        snapshots.verify_served_snapshot(voter, peer, index, term)
 
 
-def take(voter: Voter, peer: str, part: SnapshotPart) -> None:
+def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     """Store one chunk. When the file is complete, verify it in a background thread and then install it."""
     file = voter.fetch.take(peer, part, voter.clock())
     if file is None:
@@ -170,7 +170,7 @@ def install(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachin
         voter.fetch.drop()
         return
     if membership.cluster_id and head.cluster_id != membership.cluster_id:
-        raise Diverged(
+        raise LogDiverged(
             f"the leader's snapshot belongs to cluster {head.cluster_id}, "
             f"but this voter belongs to cluster {membership.cluster_id}"
         )
@@ -183,4 +183,4 @@ def install(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachin
     voter.replace_state(machine)
     voter.counters.snapshots_installed += 1
     if raft.leader_id is not None and raft.leader_id != voter.node_id:
-        pysyncobj_guard.reply(voter, raft.leader_id, file.index + 1, success=True)
+        pysyncobj_guard.send_append_reply(voter, raft.leader_id, file.index + 1, success=True)

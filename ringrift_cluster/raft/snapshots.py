@@ -22,7 +22,7 @@ from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot,
 from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.replica import Stale
-from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, freeze, header
+from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, build_header, freeze_state
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -52,7 +52,7 @@ class SnapshotFile:
 
 
 class SnapshotDir:
-    """The snapshot directory of a voter. Only the consensus thread calls `adopt` and `superseded`."""
+    """The snapshot directory of a voter. Only the consensus thread calls `adopt` and `superseded_snapshots`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -114,7 +114,7 @@ class SnapshotDir:
             self._latest = adopted
         return adopted
 
-    def superseded(self, now: float) -> list[Path]:
+    def superseded_snapshots(self, now: float) -> list[Path]:
         """Return the old snapshots that are not in use. Another thread deletes them, which is slow for large files."""
         paths = []
         for index, term in self.positions()[:-RETAINED_SNAPSHOTS]:
@@ -137,7 +137,7 @@ class SnapshotDir:
         self._fetched_at[(index, term)] = now
         return data
 
-    def hold(self, file: SnapshotFile, now: float) -> None:
+    def protect_from_deletion(self, file: SnapshotFile, now: float) -> None:
         """Protect a snapshot from deletion for `FETCH_GRACE_S`, because its path was just given to a reader."""
         self._fetched_at[(file.index, file.term)] = now
 
@@ -159,7 +159,7 @@ class BackgroundTask:
 
 
 @dataclass(slots=True)
-class Compaction:
+class CompactionState:
     """A voter's log compaction state, including pending snapshot requests and active downloads."""
 
     #: The index of the last snapshot that was started, and the number of bytes applied since then.
@@ -178,7 +178,7 @@ class Compaction:
     #: The index of the snapshot that each voter last read from, and the time of that read.
     reading: dict[str, tuple[int, float]] = field(default_factory=dict)
 
-    def rebase(self, index: int) -> None:
+    def reset_counters(self, index: int) -> None:
         """Reset the compaction counters because a snapshot at `index` was started or installed."""
         self.base = index
         self.applied_bytes = 0
@@ -194,7 +194,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
     if latest is not None and voter.buffer.since(latest.index, 1) is None:
         max_behind = 0
     if latest is not None and machine.index - latest.index <= max_behind:
-        voter.snapshots.hold(latest, voter.clock())
+        voter.snapshots.protect_from_deletion(latest, voter.clock())
         done(latest)
     elif voter.clock() < voter.compaction.deferred_until:
         done(Stale(voter.compaction.trouble))
@@ -202,7 +202,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
         voter.compaction.asked.append((machine.index - max_behind, done))
 
 
-def compact(voter: Voter, now: float) -> None:
+def compact_if_due(voter: Voter, now: float) -> None:
     """Start a snapshot if one is due or has been requested. Call this at the end of each turn."""
     compaction, limits, index = voter.compaction, voter.config.limits, voter.machine.index
     new_entry_count = index - compaction.base
@@ -223,7 +223,7 @@ def compact(voter: Voter, now: float) -> None:
         _start_snapshot(voter)
     if now - compaction.pruned_at > PRUNE_INTERVAL_S:
         compaction.pruned_at = now
-        _prune(voter, now)
+        _prune_snapshots(voter, now)
 
 
 def _start_snapshot(voter: Voter) -> None:
@@ -231,10 +231,10 @@ def _start_snapshot(voter: Voter) -> None:
     compaction, machine, snapshots = voter.compaction, voter.machine, voter.snapshots
     compaction.running = True
     previous_counters = (compaction.base, compaction.applied_bytes)
-    compaction.rebase(machine.index)
-    frozen = freeze(machine)
+    compaction.reset_counters(machine.index)
+    frozen = freeze_state(machine)
     voters = tuple(sorted(configuration_from_state(machine.state).names)) or voter.membership.voters
-    head = header(frozen, voter.membership.cluster_id, voters)
+    head = build_header(frozen, voter.membership.cluster_id, voters)
     written: list[SnapshotFile] = []
 
     def run() -> None:
@@ -261,8 +261,8 @@ def _start_snapshot(voter: Voter) -> None:
             return
         compaction.trouble = ""
         voter.counters.snapshots_written += 1
-        file = _adopt(voter, written[0])
-        snapshots.hold(file, voter.clock())
+        file = _adopt_snapshot(voter, written[0])
+        snapshots.protect_from_deletion(file, voter.clock())
         # A snapshot that was started before a request may be too old for it. The next turn then starts a new one.
         callbacks = [done for min_index, done in compaction.asked if file.index >= min_index]
         compaction.asked = [(min_index, done) for min_index, done in compaction.asked if file.index < min_index]
@@ -272,26 +272,26 @@ def _start_snapshot(voter: Voter) -> None:
     voter.background.append(BackgroundTask(run, finish))
 
 
-def _adopt(voter: Voter, written: SnapshotFile) -> SnapshotFile:
+def _adopt_snapshot(voter: Voter, written: SnapshotFile) -> SnapshotFile:
     latest = voter.snapshots.latest
     if latest is not None and latest.index >= written.index:
         # This snapshot already exists, or a newer one was installed in the meantime.
-        _remove(voter, [written.path])
+        _delete_in_background(voter, [written.path])
         return latest
     file = voter.snapshots.adopt(written)
-    _prune(voter, voter.clock())
-    _drop_entries(voter, file.index)
+    _prune_snapshots(voter, voter.clock())
+    _drop_compacted_entries(voter, file.index)
     return file
 
 
-def _prune(voter: Voter, now: float) -> None:
+def _prune_snapshots(voter: Voter, now: float) -> None:
     try:
-        _remove(voter, voter.snapshots.superseded(now))
+        _delete_in_background(voter, voter.snapshots.superseded_snapshots(now))
     except OSError as error:
         log.warning("event=snapshots_not_listed reason=%s", diagnose_error(voter.snapshots.directory, error))
 
 
-def _remove(voter: Voter, files: list[Path]) -> None:
+def _delete_in_background(voter: Voter, files: list[Path]) -> None:
     """Delete files in a background thread, because 300 MB take 80 ms. The next scan retries failed deletions."""
 
     def run() -> None:
@@ -305,7 +305,7 @@ def _remove(voter: Voter, files: list[Path]) -> None:
         voter.background.append(BackgroundTask(run))
 
 
-def _drop_entries(voter: Voter, snapshot_index: int) -> None:
+def _drop_compacted_entries(voter: Voter, snapshot_index: int) -> None:
     """Discard the entries before the snapshot, except for a tail that lets a briefly disconnected voter catch up."""
     journal, limits = voter.journal, voter.config.limits
     keep_from = max(journal.first_index, snapshot_index - limits.tail_entries)
@@ -320,10 +320,10 @@ def _drop_entries(voter: Voter, snapshot_index: int) -> None:
         cutoff = voter.clock() - FETCH_GRACE_S
         keep_from = min([keep_from, *(index for index, at in voter.compaction.reading.values() if at > cutoff)])
     if keep_from > journal.first_index:
-        journal.drop_before(keep_from)
+        journal.drop_entries_before(keep_from)
 
 
-def check_source(voter: Voter, peer: str, index: int, term: int) -> None:
+def verify_served_snapshot(voter: Voter, peer: str, index: int, term: int) -> None:
     """Verify the latest snapshot if a voter downloads it a second time, which suggests that the first copy was bad.
 
     The file may have become corrupt since it was last verified. In that case, request a new snapshot.

@@ -23,7 +23,7 @@ STALE_STATUS_MS = 250
 
 
 @dataclass(slots=True)
-class Counters:
+class RaftCounters:
     """Counters for the metrics. Only one thread writes them, and readers may see slightly stale values."""
 
     frames_in: int = 0
@@ -69,7 +69,7 @@ class Counters:
 
 
 @dataclass(slots=True)
-class Published:
+class PublishedStatus:
     """The status at the end of a turn, and the time at which it was published."""
 
     status: ReplicaStatus
@@ -91,7 +91,7 @@ def contact_age_s(voter: Voter, now: float) -> float:
 def _last_contact(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
-    peers, answered_at = voter.membership.others, voter.raft.answered_at
+    peers, answered_at = voter.membership.others, voter.raft.last_response_times
     if not peers:
         return now
     return sorted((answered_at.get(peer, 0.0) for peer in peers), reverse=True)[voter.membership.quorum - 2]
@@ -102,19 +102,19 @@ def voters_heard(voter: Voter, now: float) -> tuple[str, ...]:
     reachable = voter.connected_peers
     if voter.raft.role == LEADER:
         cutoff = now - voter.timing.election_min_s
-        reachable = {peer for peer, at in voter.raft.answered_at.items() if at > cutoff}
+        reachable = {peer for peer, at in voter.raft.last_response_times.items() if at > cutoff}
     return tuple(sorted({voter.node_id, *reachable}.intersection(voter.membership.voters)))
 
 
-def publish(voter: Voter, now: float) -> None:
+def publish_status(voter: Voter, now: float) -> None:
     """Publish the status if it has changed. Contact ages and voter reachability may be up to 50 ms old."""
     old, raft = voter.published.status, voter.raft
     changed = (old.applied, old.commit, old.term) != (raft.applied, raft.commit, raft.term)
     if changed or old.leader_id != prevote.current_leader(voter) or now - voter.published.at >= PUBLISH_INTERVAL_S:
-        voter.published = of(voter)
+        voter.published = current_status(voter)
 
 
-def of(voter: Voter) -> Published:
+def current_status(voter: Voter) -> PublishedStatus:
     """Return the voter's current status."""
     now, raft, membership = voter.clock(), voter.raft, voter.membership
     halted = voter.halted
@@ -140,7 +140,7 @@ def of(voter: Voter) -> Published:
         halted=halted,
         refused={**membership.refused, **voter.replication.excluded},
     )
-    return Published(status, now)
+    return PublishedStatus(status, now)
 
 
 def status_with_current_age(voter: Voter) -> ReplicaStatus:
@@ -159,7 +159,7 @@ def status_with_current_age(voter: Voter) -> ReplicaStatus:
 OUTAGE_LOG_DELAY_S = 5.0
 
 
-class QuorumLog:
+class QuorumOutageLogger:
     """Logs one message when the leader or a voter is unreachable for `OUTAGE_LOG_DELAY_S`, and one on recovery."""
 
     def __init__(self, now: float) -> None:

@@ -20,8 +20,8 @@ from ringrift_cluster.connections.listener import (
     PendingConnection,
     PendingConnections,
     aborted_on_cancel,
-    accept,
-    connect,
+    accept_connections,
+    create_server_transport,
 )
 from ringrift_cluster.protocol.voters import split_address
 from ringrift_cluster.raft.errors import PortTaken
@@ -32,10 +32,10 @@ from ringrift_cluster.raft.handshake import (
     HandshakeCallbacks,
     HandshakeFailed,
     HandshakeReader,
-    Security,
+    VoterAuthSettings,
 )
 from ringrift_cluster.raft.messages import MAX_FRAME_BYTES, AppendEntries, Message, Ping, Raft, decode, encode
-from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.raft.status import RaftCounters
 from statemachine.errors import UNDECODABLE
 
 log = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ class LinkProtocol(asyncio.StreamReaderProtocol):
         self._fed_bytes += len(data)
         super().data_received(data)
 
-    async def hand_over(self, receiver: Callable[[bytes], None], read_bytes: int) -> None:
+    async def switch_to_receiver(self, receiver: Callable[[bytes], None], read_bytes: int) -> None:
         """Pass `receiver` the data buffered after the first `read_bytes`, and all later data until the connection
         closes.
         """
@@ -91,7 +91,7 @@ class LinkProtocol(asyncio.StreamReaderProtocol):
         await self.reader.read()
 
 
-class Link:
+class PeerConnection:
     """An established connection. Its frames carry MACs if there is a cluster secret and TLS is not used."""
 
     __slots__ = ("buffer", "heard_at", "inbound", "outbound", "writer")
@@ -131,7 +131,7 @@ class Link:
         return 4 + len(data) + len(mac)
 
 
-class TransportOwner(HandshakeCallbacks, Protocol):
+class TransportCallbacks(HandshakeCallbacks, Protocol):
     """The voter callbacks that the transport invokes on its event loop."""
 
     def connected(self, peer: str) -> None: ...
@@ -148,10 +148,10 @@ class Transport:
         self,
         node_id: str,
         bind: str,
-        security: Security,
+        security: VoterAuthSettings,
         outbound_bytes: int,
-        counters: Counters,
-        owner: TransportOwner,
+        counters: RaftCounters,
+        owner: TransportCallbacks,
         elsewhere: Mapping[str, str] | None = None,
     ) -> None:
         """Initialize the transport. `elsewhere` contains fallback addresses for unreachable peers."""
@@ -165,10 +165,10 @@ class Transport:
         self._outbound_bytes = outbound_bytes
         self._counters = counters
         self._owner = owner
-        self._links: dict[str, Link] = {}
+        self._links: dict[str, PeerConnection] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._pending = PendingConnections()
-        self._handshake = Handshake(security, owner, counters, self._pending, self._dials)
+        self._handshake = Handshake(security, owner, counters, self._pending, self._should_dial)
         self._listeners: list[socket.socket] = []
         self._encoded: tuple[tuple[int, ...], bytes] | None = None
         self._stopping = False
@@ -193,17 +193,17 @@ class Transport:
                 "stop the process that is using the port, or configure another port"
             ) from error
         for listener in self._listeners:
-            self._spawn(accept(listener, self._counters.refusals, self._admit))
-        self._spawn(self._keep_alive())
+            self._spawn_task(accept_connections(listener, self._counters.refusals, self._admit_connection))
+        self._spawn_task(self._keep_alive())
 
     def reach(self, addresses: Mapping[str, str]) -> None:
         """Maintain connections to these peers. Existing connections to other peers stay open but are not reopened."""
         self._addresses = dict(addresses)
         for peer in sorted(self._addresses.keys() - self._dialing):
             self._dialing.add(peer)
-            self._spawn(self._dial(peer))
+            self._spawn_task(self._dial(peer))
 
-    def _dials(self, name: str) -> bool:
+    def _should_dial(self, name: str) -> bool:
         return name in self._addresses
 
     async def _listen(self, host: str, port: int) -> None:
@@ -227,13 +227,13 @@ class Transport:
             listener.close()
         self._listeners.clear()
 
-    def _spawn(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    def _spawn_task(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(coroutine)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None and self.failure is None:
             self.failure = task.exception()
@@ -261,7 +261,7 @@ class Transport:
         if link.writer.transport.get_write_buffer_size() > self._outbound_bytes:
             self._counters.refusals["outbound_full"] += 1
             log.warning("event=link_closed peer=%s reason=outbound_full", peer)
-            self._drop(peer, link)
+            self._drop_connection(peer, link)
 
     def _encode(self, message: Message) -> bytes:
         if not isinstance(message, AppendEntries) or not message.entries:
@@ -281,10 +281,10 @@ class Transport:
 
     # Connecting and receiving
 
-    def _admit(self, client_socket: socket.socket, origin: str) -> None:
+    def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
         task: asyncio.Task[None] | None = None
         connection = PendingConnection(origin, lambda: task is not None and task.cancel())
-        task = self._spawn(self._serve(client_socket, connection))
+        task = self._spawn_task(self._serve(client_socket, connection))
 
         def gone(_: asyncio.Task[None]) -> None:
             # A cancelled task references its traceback, which references this connection. Break the cycle so that the
@@ -304,14 +304,14 @@ class Transport:
     async def _serve(self, client_socket: socket.socket, pending: PendingConnection) -> None:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
-            transport, protocol = await connect(
+            transport, protocol = await create_server_transport(
                 client_socket, LinkProtocol, tls, HANDSHAKE_TIMEOUT_S, clear_too=self._security.clear_too
             )
         except (OSError, TimeoutError) as error:
             self._counters.refusals["tls"] += 1
             log.debug("event=link_refused origin=%s reason=%s", pending.origin, error)
             return
-        await self._run(protocol, transport, None, pending)
+        await self._run_connection(protocol, transport, None, pending)
 
     async def _dial(self, peer: str) -> None:
         wait_s = RETRY_MIN_S
@@ -334,7 +334,7 @@ class Transport:
             except (OSError, TimeoutError):
                 established = False
             else:
-                established = await self._run(protocol, transport, peer)
+                established = await self._run_connection(protocol, transport, peer)
             failures = 0 if established else failures + 1
             wait_s = RETRY_MIN_S if established else min(2 * wait_s, RETRY_MAX_S)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
@@ -353,7 +353,7 @@ class Transport:
         # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
         return await self._open(host, port, None)
 
-    async def _run(
+    async def _run_connection(
         self,
         protocol: LinkProtocol,
         transport: asyncio.Transport,
@@ -369,16 +369,16 @@ class Transport:
             raw_socket = writer.get_extra_info("socket")
             raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                peer, macs = await self._handshake.shake(handshake_reader, writer, dialed, pending)
-            link = Link(writer, loop.time(), macs)
+                peer, macs = await self._handshake.perform_handshake(handshake_reader, writer, dialed, pending)
+            link = PeerConnection(writer, loop.time(), macs)
             old_link = self._links.get(peer)
             if old_link is not None:
-                self._drop(peer, old_link)
+                self._drop_connection(peer, old_link)
             self._links[peer] = link
             self._counters.connections += 1
             log.info("event=link_up peer=%s", peer)
             self._owner.connected(peer)
-            await protocol.hand_over(partial(self._take, peer, link), handshake_reader.read_bytes)
+            await protocol.switch_to_receiver(partial(self._deliver_frames, peer, link), handshake_reader.read_bytes)
         except HandshakeFailed as refused:
             self._counters.refusals["handshake"] += 1
             log.debug("event=link_refused peer=%s reason=%s", dialed or "?", refused)
@@ -398,10 +398,10 @@ class Transport:
             if not writer.transport.is_closing():
                 writer.close()
             if peer is not None and (current := self._links.get(peer)) and current.writer is writer:
-                self._drop(peer, current)
+                self._drop_connection(peer, current)
         return peer is not None
 
-    def _take(self, peer: str, link: Link, chunk: bytes) -> None:
+    def _deliver_frames(self, peer: str, link: PeerConnection, chunk: bytes) -> None:
         """Deliver the complete frames in `chunk`. Close the connection if a frame is invalid."""
         if self._links.get(peer) is not link:
             # This connection was replaced or dropped, so its remaining data may be out of order.
@@ -414,16 +414,16 @@ class Transport:
                 counters.frames_in += 1
                 self._owner.deliver(peer, decode(data))
         except HandshakeFailed as error:
-            self._break(peer, link, str(error))
+            self._close_broken_connection(peer, link, str(error))
         except UNDECODABLE:
-            self._break(peer, link, "undecodable")
+            self._close_broken_connection(peer, link, "undecodable")
 
-    def _break(self, peer: str, link: Link, reason: str) -> None:
+    def _close_broken_connection(self, peer: str, link: PeerConnection, reason: str) -> None:
         self._counters.refusals[reason] += 1
         log.warning("event=link_closed peer=%s reason=%s", peer, reason)
-        self._drop(peer, link)
+        self._drop_connection(peer, link)
 
-    def _drop(self, peer: str, link: Link) -> None:
+    def _drop_connection(self, peer: str, link: PeerConnection) -> None:
         if self._links.get(peer) is link:
             del self._links[peer]
             log.info("event=link_down peer=%s", peer)
@@ -439,6 +439,6 @@ class Transport:
             blocked_s = loop.time() - slept_at - 1.0
             for peer, link in list(self._links.items()):
                 if loop.time() - link.heard_at > IDLE_TIMEOUT_S + blocked_s:
-                    self._drop(peer, link)
+                    self._drop_connection(peer, link)
                 else:
                     self.send(peer, Ping())

@@ -9,7 +9,7 @@ from pathlib import Path
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
-from ringrift_cluster.raft.log_store import SqliteStore, mark_path
+from ringrift_cluster.raft.log_store import SqliteStore, high_water_mark_path
 from ringrift_cluster.raft.messages import LogEntry
 from ringrift_cluster.raft.snapshots import SnapshotDir, load
 from statemachine.errors import Halt
@@ -40,7 +40,7 @@ class VerifyReport:
     notes: list[str] = field(default_factory=list)
 
 
-def verify(data_dir: Path) -> VerifyReport:
+def verify_data_dir(data_dir: Path) -> VerifyReport:
     """Verify every checksum, the order of the log, every snapshot, and that the files are consistent with each other.
 
     Raises LookupError if there is nothing to verify, DataDirLocked if the node is running, or OSError.
@@ -51,7 +51,7 @@ def verify(data_dir: Path) -> VerifyReport:
         raise LookupError(
             f"{data_dir} contains neither voter files ({paths.raft}) nor a follower snapshot ({follower})"
         )
-    with paths.shared():
+    with paths.shared_lock():
         report = VerifyReport()
         if paths.raft.is_dir():
             _verify_voter(paths, report)
@@ -88,7 +88,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
             continue
         report.damages += _check_snapshot_header(path, head, index, term, cluster_id, log)
         if machine is not None:
-            report.damages += _replay(machine, log, index, paths)
+            report.damages += _replay_journal(machine, log, index, paths)
             if machine.index == index and machine.chain != head.chain:
                 report.damages.append(
                     f"the state digest of the snapshot {path} differs from that of the journal at entry {index}, so "
@@ -102,7 +102,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
             f"{REPAIR_INSTRUCTIONS}"
         )
     if machine is not None:
-        report.damages += _replay(machine, log, report.commit, paths)
+        report.damages += _replay_journal(machine, log, report.commit, paths)
 
 
 def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry] | None:
@@ -121,7 +121,8 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
             report.notes.append(store.mark_problem)
         elif store.mark is None:
             report.notes.append(
-                f"the high-water mark file {mark_path(paths.journal)} is missing; this does not affect the journal, "
+                f"the high-water mark file {high_water_mark_path(paths.journal)} is missing; this does not "
+                "affect the journal, "
                 "but truncation of the journal cannot be detected without the file"
             )
         if store.behind:
@@ -188,7 +189,9 @@ def _check_snapshot_header(
         )
 
 
-def _replay(machine: StateMachine, log: dict[int, LogEntry], target_index: int, paths: DataDir) -> Iterator[str]:
+def _replay_journal(
+    machine: StateMachine, log: dict[int, LogEntry], target_index: int, paths: DataDir
+) -> Iterator[str]:
     """Apply journal entries to `machine` up to the target index or the first gap, and yield any error."""
     for index in range(machine.index + 1, target_index + 1):
         entry = log.get(index)

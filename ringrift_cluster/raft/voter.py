@@ -42,25 +42,29 @@ from ringrift_cluster.raft import (
 )
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
-from ringrift_cluster.raft.log import Batch, Journal, Store
+from ringrift_cluster.raft.log import Journal, JournalStore, JournalWriteBatch
 from ringrift_cluster.raft.membership import Membership
 from ringrift_cluster.raft.messages import (
     AppendReply,
-    FetchPart,
-    Forwarded,
+    FetchSnapshotPart,
+    ForwardedResults,
     ForwardProposals,
-    HandOver,
     Message,
     Ping,
     SnapshotPart,
     TimeoutNow,
+    TransferLeadership,
 )
 from ringrift_cluster.raft.options import VoterConfig
-from ringrift_cluster.raft.proposals import Outcome, Proposals
+from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, sync_obj_settings
-from ringrift_cluster.raft.reads import Reads
-from ringrift_cluster.raft.snapshots import BackgroundTask, Compaction, SnapshotDir, compact
-from ringrift_cluster.raft.voter_list import configuration_from_state, follow_commit, reconfigure
+from ringrift_cluster.raft.reads import PendingReads
+from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, compact_if_due
+from ringrift_cluster.raft.voter_list import (
+    apply_committed_configuration,
+    apply_configuration,
+    configuration_from_state,
+)
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.entries import encode_entry
@@ -79,7 +83,7 @@ TRANSFER_TIMEOUT_S = 5.0
 TRANSFER_RETRY_S = 30.0
 
 
-class Links(Protocol):
+class PeerConnections(Protocol):
     """The connections to the other voters."""
 
     def send(self, peer: str, message: Message) -> None:
@@ -97,9 +101,9 @@ class Voter:
     def __init__(
         self,
         config: VoterConfig,
-        store: Store,
+        store: JournalStore,
         snapshots: SnapshotDir,
-        links: Links,
+        links: PeerConnections,
         *,
         clock: Callable[[], float],
         rng: random.Random,
@@ -115,13 +119,13 @@ class Voter:
         self.links = links
         self.store = store
         self.snapshots = snapshots
-        self.counters = status.Counters()
+        self.counters = status.RaftCounters()
         #: The reason why this voter has stopped, or None while it is running.
         self.halted: str | None = None
 
         # The Raft log and the state machine
         self.journal = Journal(store.load(), birth_id=f"{rng.getrandbits(96):024x}")
-        self.machine = open_machine(config.node_id, self.journal, snapshots)
+        self.machine = load_state_machine(config.node_id, self.journal, snapshots)
         index = self.machine.index
         initial_voters = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
         salt = rng.getrandbits(128)
@@ -130,8 +134,8 @@ class Voter:
             config.node_id, initial_voters, self.journal, log_id, configuration_from_state(self.machine.state)
         )
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
-        self.compaction = Compaction(base=index)
-        self.fetch = snapshot_transfer.Fetch(snapshots.directory, links.send)
+        self.compaction = CompactionState(base=index)
+        self.fetch = snapshot_transfer.SnapshotDownloader(snapshots.directory, links.send)
 
         # The Raft algorithm
         self.sync_obj = VoterSyncObj(
@@ -139,34 +143,34 @@ class Voter:
             self.membership.others,
             sync_obj_settings(config.timing, config.limits),
             self.journal,
-            send=partial(pysyncobj_guard.send, self),
-            apply=self._apply,
+            send=partial(pysyncobj_guard.send_library_message, self),
+            apply=self._apply_entry,
             urgent=lambda: self.proposals.has_unsent_results,
         )
         self.raft = self.sync_obj.state
         self.raft.applied = max(self.raft.applied, index)
         self.raft.commit = min(max(self.raft.commit, index), self.journal.last_index)
         self.journal.committed = self.raft.commit
-        self.replication = pysyncobj_guard.Replication()
-        self.election = prevote.Election()
+        self.replication = pysyncobj_guard.ReplicationState()
+        self.election = prevote.PreVoteState()
         self.transfer = leadership_transfer.LeadershipTransfer()
-        self.changes = membership_change.Changes()
+        self.changes = membership_change.MembershipChangeState()
 
         # Pending proposals and reads
-        self.proposals = Proposals(config.limits, config.timing, self.counters, links.send, salt)
-        self.reads = Reads(self.proposals, config.timing, clock)
+        self.proposals = ProposalQueue(config.limits, config.timing, self.counters, links.send, salt)
+        self.reads = PendingReads(self.proposals, config.timing, clock)
 
         # The connected peers, the addresses to connect to (node ID to host:port), and the commit index at which the
         # addresses were last checked.
         self.connected_peers: set[str] = set()
         self.addresses: Mapping[str, str] = {}
         self.configured_to = 0
-        self.journal.configurations.changed = lambda: reconfigure(self)
-        reconfigure(self)
+        self.journal.configurations.changed = lambda: apply_configuration(self)
+        apply_configuration(self)
 
         # State of the current turn
         self._inbox: deque[tuple[str, Message | str]] = deque()
-        self._batch: Batch | None = None
+        self._batch: JournalWriteBatch | None = None
         self._expired_at = 0.0
         self._next_transfer_at = 0.0
         self._committed_at = 0.0
@@ -176,7 +180,7 @@ class Voter:
         self.background: deque[BackgroundTask] = deque()
         #: The time of the last contact with the leader or, while this voter was leader, with a quorum.
         self.contact_at = 0.0
-        self.published = status.of(self)
+        self.published = status.current_status(self)
 
     @property
     def status(self) -> ReplicaStatus:
@@ -222,7 +226,7 @@ class Voter:
         return self.raft.applied < self.raft.commit
 
     @property
-    def batch_waiting(self) -> bool:
+    def has_pending_batch(self) -> bool:
         """Whether the last `append` produced a batch to write."""
         return self._batch is not None
 
@@ -238,15 +242,15 @@ class Voter:
             peer, message = self._inbox.popleft()
             self._receive(peer, message)
         committed = has_messages and self.raft.role == LEADER and not self.journal.dirty
-        if committed and not self._idle(now):
+        if committed and not self._is_idle_leader(now):
             self.commit()
-        self.reads.start_barriers(now)
+        self.reads.propose_read_barrier(now)
         if self.membership.admitted:
             self._propose(now)
         self._batch = self.journal.take() if self.journal.dirty else None
         return committed
 
-    def _idle(self, now: float) -> bool:
+    def _is_idle_leader(self, now: float) -> bool:
         """Return whether a leader that received only acknowledgements has nothing to do before its next timer.
 
         Each command gets one more acknowledgement than is needed to commit it. These extra acknowledgements do not
@@ -266,7 +270,7 @@ class Voter:
             idle, level = self.journal.last_index == raft.commit, self.machine.state.cluster.feature_level
             while (entry := proposals.next_entry(raft.term, now, level, idle=idle)) is not None:
                 self.sync_obj.append(entry.data)
-                proposals.appended(self.journal.last_index, entry)
+                proposals.mark_appended(self.journal.last_index, entry)
             return
         leader = prevote.current_leader(self)
         if leader is not None and leader in self.connected_peers:
@@ -291,17 +295,17 @@ class Voter:
         """
         now = self._committed_at = self.clock()
         raft, proposals = self.raft, self.proposals
-        pysyncobj_guard.release(self)
+        pysyncobj_guard.send_deferred_messages(self)
         self.journal.committed = max(raft.commit, raft.applied)
         was_leader = raft.role == LEADER
         self.sync_obj.tick(election=prevote.may_begin(self, now))
         if was_leader and raft.role != LEADER:
             prevote.reset_election_timeout(self)
         if not proposals.held:
-            membership_change.step(self, now)
-        follow_commit(self)
+            membership_change.advance_change(self, now)
+        apply_committed_configuration(self)
         proposals.replaced(raft.applied)
-        leadership_transfer.step(self, now)
+        leadership_transfer.poll_transfer(self, now)
         if self.reads.waiting:
             self.reads.answer(self.machine, raft.applied, status.contact_age_s(self, now), now)
         if now - self._expired_at >= EXPIRY_INTERVAL_S:
@@ -310,8 +314,8 @@ class Voter:
         proposals.send_results()
         if not self.membership.cluster_id:
             self.membership.find_cluster_id(raft.commit)
-        compact(self, now)
-        status.publish(self, now)
+        compact_if_due(self, now)
+        status.publish_status(self, now)
         if self._announced != raft.applied:
             self._announced = raft.applied
             self.buffer.wake()
@@ -320,15 +324,15 @@ class Voter:
         if message == _UP:
             self.connected_peers.add(peer)
             self.membership.connected(peer)
-            reconfigure(self)
-            pysyncobj_guard.connected(self, peer)
+            apply_configuration(self)
+            pysyncobj_guard.on_peer_connected(self, peer)
             return
         if message == _DOWN:
             self.connected_peers.discard(peer)
             self.membership.lost(peer)
-            pysyncobj_guard.disconnected(self, peer)
+            pysyncobj_guard.on_peer_disconnected(self, peer)
             self.proposals.peer_lost(peer)
-            reconfigure(self)
+            apply_configuration(self)
             return
         if peer == self.node_id or peer not in self.connected_peers:
             self.counters.refusals["not_a_voter"] += 1
@@ -337,26 +341,26 @@ class Voter:
             self.counters.refusals["not_admitted"] += 1
             return
         if isinstance(message, AppendReply):
-            self.membership.proved(peer)
+            self.membership.mark_peer_admitted(peer)
         match message:
             case ForwardProposals():
                 self.proposals.on_forwarded_proposals(peer, message, self.clock(), leading=self.raft.role == LEADER)
-            case Forwarded():
+            case ForwardedResults():
                 self.proposals.on_forward_results(peer, message)
-            case FetchPart():
+            case FetchSnapshotPart():
                 snapshot_transfer.send_chunk(self, peer, message)
             case SnapshotPart():
-                snapshot_transfer.take(self, peer, message)
-            case HandOver():
+                snapshot_transfer.receive_chunk(self, peer, message)
+            case TransferLeadership():
                 leadership_transfer.start(self, message.target or None, TRANSFER_TIMEOUT_S, lambda leader: None)
             case Ping():
                 pass
-            case TimeoutNow() if not self._can_win():
+            case TimeoutNow() if not self._can_win_election():
                 self.counters.refusals["cannot_win"] += 1
             case Message():
-                pysyncobj_guard.receive(self, peer, message)
+                pysyncobj_guard.handle_peer_message(self, peer, message)
 
-    def _can_win(self) -> bool:
+    def _can_win_election(self) -> bool:
         """Return whether enough voters are connected for this voter to win an election."""
         return len(self.connected_peers.intersection(self.membership.others)) + 1 >= self.membership.quorum
 
@@ -371,13 +375,13 @@ class Voter:
 
     def _append_command(self, command: Command, *, configuration: bool = False) -> int:
         term = self.raft.term
-        entry = encode_entry(term, self.proposals.stamp(term, self.clock()), [encode_command(command)])
+        entry = encode_entry(term, self.proposals.entry_timestamp_ms(term, self.clock()), [encode_command(command)])
         self.sync_obj.append(entry, configuration=configuration)
         return self.journal.last_index
 
-    def _apply(self, index: int, term: int, data: bytes) -> None:
+    def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         # Entries that this leader proposed are already decoded.
-        results = self.machine.apply(index, term, self.proposals.decoded(index, term) or data)
+        results = self.machine.apply(index, term, self.proposals.cached_decoded_entry(index, term) or data)
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(results)
         self.compaction.applied_bytes += len(data)
@@ -388,11 +392,11 @@ class Voter:
         """Replace the state machine with that of an installed snapshot."""
         self.machine = machine
         self.raft.commit = self.raft.applied = machine.index
-        self.compaction.rebase(machine.index)
+        self.compaction.reset_counters(machine.index)
         self.buffer.restart(machine.index)
         self.proposals.skipped(machine.index)
 
-    def take_task(self) -> BackgroundTask | None:
+    def pop_background_task(self) -> BackgroundTask | None:
         """Remove and return the next background task, or None if there is none."""
         return self.background.popleft() if self.background else None
 
@@ -418,17 +422,17 @@ class Voter:
         self.halted = reason
         self.proposals.halt(reason)
         self.reads.halt(reason)
-        leadership_transfer.halt(self)
-        membership_change.halt(self, reason)
-        self.published = status.of(self)
+        leadership_transfer.fail_pending_transfer(self)
+        membership_change.fail_pending_change(self, reason)
+        self.published = status.current_status(self)
         self.buffer.wake()
 
-    def last_batch(self) -> Batch | None:
+    def shutdown_batch(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
         return self.journal.take()
 
 
-def open_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
+def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
     """Load the state from the newest snapshot, and complete a snapshot installation that a crash interrupted.
 
     An installation renames the snapshot file before it resets the journal. If the journal ends before the snapshot or
@@ -445,11 +449,11 @@ def open_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> Stat
             )
         return StateMachine()
     head, machine = snapshot
-    if is_empty and not journal.fact("node_id"):
+    if is_empty and not journal.get_metadata("node_id"):
         raise JournalDamaged(
             f"there is a snapshot at entry {head.index}, but the journal is missing; {REPAIR_INSTRUCTIONS}"
         )
-    cluster_id = journal.fact("cluster_id")
+    cluster_id = journal.get_metadata("cluster_id")
     if cluster_id and head.cluster_id != cluster_id:
         raise JournalDamaged(
             f"the snapshot at entry {head.index} belongs to cluster {head.cluster_id}, "
@@ -458,7 +462,7 @@ def open_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> Stat
     if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
         journal.reset(head.index, head.term)
         journal.configurations.restart(configuration_from_state(machine.state))
-        journal.set_fact("cluster_id", head.cluster_id)
+        journal.set_durable_metadata("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:
         raise JournalDamaged(
             f"the journal of {node_id} starts at entry {journal.first_index}, but its newest snapshot ends at "

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ringrift_cluster.raft.errors import Removed
+from ringrift_cluster.raft.errors import VoterRemoved
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry
 from statemachine.replica import Configuration
@@ -41,8 +41,10 @@ def decode_configuration(index: int, data: bytes) -> Configuration:
     return Configuration(index, commands[0].voters, commands[0].request)
 
 
-class Configurations:
-    """The configurations of one journal, oldest first. The journal calls `added`, `truncated` and `compacted`."""
+class ConfigurationHistory:
+    """The configurations of one journal, oldest first. The journal calls `added`, `discard_from_index` and
+    `discard_before_index`.
+    """
 
     def __init__(self) -> None:
         self._first = Configuration(0, ())
@@ -69,36 +71,36 @@ class Configurations:
         self._first = Configuration(0, initial_voters)
         base = base if base.index else self._first
         self._known = [base, *(c for c in self._known if c.index > base.index)]
-        self._tell(previous)
+        self._notify_if_changed(previous)
 
     def restart(self, base: Configuration) -> None:
         """Reset the configurations after a snapshot has replaced the whole log."""
         previous = self.effective
         self._known = [base if base.index else self._first]
-        self._tell(previous)
+        self._notify_if_changed(previous)
 
     def added(self, index: int, data: bytes) -> None:
         """Record an appended configuration entry. Raises ValueError if the entry cannot be decoded."""
         previous = self.effective
         self._known.append(decode_configuration(index, data))
-        self._tell(previous)
+        self._notify_if_changed(previous)
 
-    def truncated(self, index: int) -> None:
+    def discard_from_index(self, index: int) -> None:
         """Discard the configurations at or above `index` after the log was truncated."""
         previous = self.effective
         self._known = [c for c in self._known if c.index < index]
-        self._tell(previous)
+        self._notify_if_changed(previous)
 
-    def compacted(self, first: int) -> None:
+    def discard_before_index(self, first: int) -> None:
         """Discard the configurations below `first` after log compaction, except for the latest of them."""
         self._known = self.since(first - 1)
 
-    def _tell(self, previous: Configuration) -> None:
+    def _notify_if_changed(self, previous: Configuration) -> None:
         if self.effective != previous:
             self.changed()
 
 
-def reconfigure(voter: Voter) -> None:
+def apply_configuration(voter: Voter) -> None:
     """Apply the current configuration to pysyncobj and to the connections.
 
     A non-voter receives entries only if it is invited or if the configuration that excludes it is committed. A voter
@@ -112,19 +114,19 @@ def reconfigure(voter: Voter) -> None:
         if peer not in other_voters and peer not in observers:
             voter.replication.forget(peer)
     raft.set_peers(other_voters, observers, voter.clock(), voter.journal.last_index + 1)
-    addresses = {**voter.changes.invitation(), **membership.addresses(raft.commit)}
+    addresses = {**voter.changes.joining_node_address(), **membership.addresses(raft.commit)}
     if addresses != voter.addresses:
         voter.addresses = addresses
         voter.links.reach(addresses)
 
 
-def follow_commit(voter: Voter) -> None:
+def apply_committed_configuration(voter: Voter) -> None:
     """Update the peers once a configuration is committed. Raises Removed if this node is no longer a voter."""
     membership, commit = voter.membership, voter.raft.commit
     if voter.configured_to != commit and membership.configuration.index <= commit:
         voter.configured_to = commit
         if voter.connected_peers.difference(membership.others) or len(voter.addresses) != len(membership.others):
-            reconfigure(voter)
+            apply_configuration(voter)
     removal_reason = membership.settle(commit)
     if removal_reason is not None:
-        raise Removed(removal_reason)
+        raise VoterRemoved(removal_reason)

@@ -22,7 +22,7 @@ from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import SnapshotFile
-from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import (
@@ -112,7 +112,7 @@ class RaftReplica:
                 done(machine_or_error)
                 return
             # Run the query in a task, so that its exceptions cannot stop the consensus thread.
-            task = asyncio.get_running_loop().create_task(_evaluate(query, machine_or_error.state))
+            task = asyncio.get_running_loop().create_task(_run_query(query, machine_or_error.state))
             query_tasks.add(task)
             task.add_done_callback(ended)
             done(self._voter.raft.applied)
@@ -185,12 +185,12 @@ class RaftReplica:
             raise NoLeader(
                 f"{name} has transferred leadership to {new_leader}; send the removal request to {new_leader}"
             )
-        return await self._ask(partial(membership_change.remove, self._voter, name, request))
+        return await self._ask(partial(membership_change.remove_voter, self._voter, name, request))
 
     async def voter_states(self) -> list[VoterState]:
         """Return each voter's replication progress. Only the leader has complete data. Raises Halted."""
         voter = self._voter
-        return await self._ask(lambda done: done(membership_change.states(voter)))
+        return await self._ask(lambda done: done(membership_change.voter_replication_states(voter)))
 
     @property
     def log_id(self) -> str:
@@ -238,7 +238,7 @@ class RaftReplica:
     # Interface for followers and metrics
 
     @property
-    def counters(self) -> Counters:
+    def counters(self) -> RaftCounters:
         """The live counters, which callers must not modify."""
         return self._voter.counters
 
@@ -269,7 +269,7 @@ class RaftReplica:
         return await self._ask(partial(snapshots.request_snapshot, self._voter, max_behind))
 
 
-async def _evaluate(query: Callable[[State], T], state: State) -> T:
+async def _run_query(query: Callable[[State], T], state: State) -> T:
     return query(state)
 
 

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Self
 
-from ringrift_cluster.relay.protocol import CHUNK_BYTES, KEEPALIVE_INTERVAL_S, AnswerHead, TunnelRequest
+from ringrift_cluster.relay.protocol import CHUNK_BYTES, KEEPALIVE_INTERVAL_S, ResponseHead, TunnelRequest
 
 log = logging.getLogger("ringrift.relay")
 
@@ -39,7 +39,7 @@ class AsgiRequest:
         self._task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
-        self._task = asyncio.create_task(self._run(), name="relayed")
+        self._task = asyncio.create_task(self._run_application(), name="relayed")
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -55,13 +55,13 @@ class AsgiRequest:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("event=relayed_request_failed path=%s", self._request.path, exc_info=error)
 
-    async def head(self) -> AnswerHead:
+    async def head(self) -> ResponseHead:
         """Wait for the response status and media type. Raises AnswerBroken."""
         start = await self._messages.get()
         if start is None or start["type"] != "http.response.start":
             raise IncompleteResponse(f"the handler for {self._request.path} did not send a response")
         headers = {name.lower(): value for name, value in start["headers"]}
-        return AnswerHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
+        return ResponseHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
     async def pieces(self) -> AsyncGenerator[bytes, None]:
         """Yield the body in chunks of bounded size, or an empty chunk after an idle interval. Raises AnswerBroken."""
@@ -82,7 +82,7 @@ class AsgiRequest:
             if not message.get("more_body", False):
                 return
 
-    async def _run(self) -> None:
+    async def _run_application(self) -> None:
         request = self._request
         scope = {
             "type": "http",

@@ -22,13 +22,13 @@ from ringrift_cluster.relay.protocol import (
     IDLE_TIMEOUT_S,
     KEEPALIVE_FRAME,
     KEEPALIVE_INTERVAL_S,
-    AnswerHead,
     ChannelDecoder,
+    ResponseHead,
     TunnelRequest,
-    allowed_request,
     decode_request,
     encode_frame,
     encode_message,
+    find_allowed_route,
 )
 from ringrift_cluster.relay.server import MAX_OPEN_REQUESTS
 
@@ -98,10 +98,10 @@ class TunnelClient:
 
     async def run(self) -> None:
         """Keep a channel open until cancelled."""
-        retry_delays, previous_error = BACKOFF.pauses(self._rng), ""
+        retry_delays, previous_error = BACKOFF.retry_delays(self._rng), ""
         try:
             while True:
-                voter, opened_before = self._choose(), self.opened
+                voter, opened_before = self._choose_voter(), self.opened
                 try:
                     await self._serve_channel(voter)
                 except (httpx.HTTPError, BrokenFrame, ChannelClosed) as error:
@@ -112,7 +112,7 @@ class TunnelClient:
                         log.info("event=channel_lost voter=%s reason=%s", voter, describe_error(error))
                     previous_error = str(error)
                 if self.opened > opened_before:
-                    retry_delays = BACKOFF.pauses(self._rng)
+                    retry_delays = BACKOFF.retry_delays(self._rng)
                 # Also wait after switching voters, because the preferred voter may change with every keepalive.
                 await asyncio.sleep(next(retry_delays))
         finally:
@@ -124,7 +124,7 @@ class TunnelClient:
         if self._response_tasks:
             await asyncio.wait(self._response_tasks, timeout=SHUTDOWN_GRACE_S)
 
-    def _choose(self) -> str:
+    def _choose_voter(self) -> str:
         """Choose the voter for the channel, preferring the current replication source unless it failed recently.
 
         If all voters failed recently, choose the one whose failure is oldest. The replication source is preferred
@@ -159,7 +159,7 @@ class TunnelClient:
                 for payload in decoder.feed(data):
                     if payload:
                         self._start_response(decode_request(payload), url)
-                preferred_voter = self._choose()
+                preferred_voter = self._choose_voter()
                 if preferred_voter != voter and preferred_voter == self._voters.source:
                     log.info("event=channel_moves voter=%s to=%s", voter, preferred_voter)
                     return
@@ -176,7 +176,7 @@ class TunnelClient:
         if in_flight >= MAX_OPEN_REQUESTS:
             problem = Problem("busy", f"{self._node} is already handling {in_flight} relayed requests; retry later")
             handler = self._send_error(request, url, problem)
-        elif allowed_request(request.method, request.path) is None:
+        elif find_allowed_route(request.method, request.path) is None:
             # The voter may run a newer release that allows more routes.
             handler = self._send_error(
                 request, url, Problem("forbidden", f"{self._node} does not allow relayed requests to {request.path}")
@@ -198,17 +198,19 @@ class TunnelClient:
             AsgiRequest(self._app, request) as local_request,
             aclosing(_response_frames(local_request)) as frames,
         ):
-            await self._send(request, url, frames)
+            await self._send_response_frames(request, url, frames)
 
     async def _send_error(self, request: TunnelRequest, url: str, problem: Problem) -> None:
         log.warning(
             "event=relayed_request_refused method=%s path=%s code=%s", request.method, request.path, problem.code
         )
-        head = AnswerHead(ERROR_KINDS[problem.code].status, MEDIA_TYPE)
+        head = ResponseHead(ERROR_KINDS[problem.code].status, MEDIA_TYPE)
         body = msgspec.json.encode(problem_document(problem))
-        await self._send(request, url, encode_message(head) + encode_frame(body))
+        await self._send_response_frames(request, url, encode_message(head) + encode_frame(body))
 
-    async def _send(self, request: TunnelRequest, url: str, frames: AsyncGenerator[bytes, None] | bytes) -> None:
+    async def _send_response_frames(
+        self, request: TunnelRequest, url: str, frames: AsyncGenerator[bytes, None] | bytes
+    ) -> None:
         try:
             response = await self._http.post(
                 f"{url}/relay/answers/{request.id}",
@@ -225,7 +227,7 @@ class TunnelClient:
 
 async def _response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
     """Yield the frames of one response, with keepalives until its header is available. Raises AnswerBroken."""
-    head: AnswerHead | None = None
+    head: ResponseHead | None = None
     while head is None:
         try:
             async with asyncio.timeout(KEEPALIVE_INTERVAL_S):

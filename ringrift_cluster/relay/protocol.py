@@ -52,7 +52,7 @@ class TunnelRequest(Struct, frozen=True, array_like=True):
     caller: RelayedCaller
 
 
-class AnswerHead(Struct, frozen=True, array_like=True):
+class ResponseHead(Struct, frozen=True, array_like=True):
     """The header of a relayed response: its HTTP status and media type."""
 
     status: Annotated[int, Meta(ge=200, le=599)]
@@ -65,7 +65,7 @@ def encode_frame(payload: bytes) -> bytes:
     return frames.encode_frame(payload, MAX_FRAME_BYTES)
 
 
-def encode_message(value: TunnelRequest | AnswerHead) -> bytes:
+def encode_message(value: TunnelRequest | ResponseHead) -> bytes:
     """Encode a request or a response header as one frame. Raises BrokenFrame."""
     return encode_frame(msgspec.msgpack.encode(value))
 
@@ -78,10 +78,10 @@ def decode_request(payload: bytes) -> TunnelRequest:
         raise BrokenFrame(f"cannot decode the relayed request: {error}") from error
 
 
-def decode_head(payload: bytes) -> AnswerHead:
+def decode_response_head(payload: bytes) -> ResponseHead:
     """Decode a response header from a frame payload. Raises BrokenFrame."""
     try:
-        return msgspec.msgpack.decode(payload, type=AnswerHead)
+        return msgspec.msgpack.decode(payload, type=ResponseHead)
     except UNDECODABLE as error:
         raise BrokenFrame(f"cannot decode the header of the relayed response: {error}") from error
 
@@ -97,7 +97,7 @@ class ChannelDecoder(frames.FrameDecoder):
 
 
 @dataclass(frozen=True, slots=True)
-class AllowedRequest:
+class AllowedRoute:
     """A follower route that may be called through the tunnel, and the scope that the caller's token must have."""
 
     method: str
@@ -110,32 +110,32 @@ class AllowedRequest:
         parts = re.split(r"\{[a-z_]+\}", self.template)
         object.__setattr__(self, "_pattern", re.compile(r"[^\x00-\x1f\x7f]+".join(map(re.escape, parts))))
 
-    def fits(self, method: str, path: str) -> bool:
+    def matches_request(self, method: str, path: str) -> bool:
         return method == self.method and self._pattern.fullmatch(path) is not None
 
 
 ALLOWED_REQUESTS = (
-    AllowedRequest("GET", "/jobs/{job_id}/log", Scope.READ),
-    AllowedRequest("GET", "/jobs/{job_id}/losses", Scope.READ),
-    AllowedRequest("GET", "/games/{digest}", Scope.READ),
-    AllowedRequest("GET", "/peers/{peer_id}/gpus", Scope.READ),
-    AllowedRequest("POST", "/games/play", Scope.SUBMIT),
-    AllowedRequest("GET", "/health", Scope.READ),
-    AllowedRequest("GET", "/ready", Scope.READ),
-    AllowedRequest("GET", "/status", Scope.READ),
-    AllowedRequest("GET", "/metrics", Scope.READ),
-    AllowedRequest("GET", "/metrics/history", Scope.READ),
-    AllowedRequest("GET", "/admin/health", Scope.READ),
-    AllowedRequest("GET", "/sync/orphans", Scope.READ),
-    AllowedRequest("POST", "/sync/orphans/purge", Scope.ADMIN),
-    AllowedRequest("POST", "/sync/bucket/claim", Scope.ADMIN),
-    AllowedRequest("POST", "/admin/shutdown", Scope.ADMIN),
-    AllowedRequest("POST", "/admin/restart", Scope.ADMIN),
-    AllowedRequest("POST", "/admin/doctor", Scope.ADMIN),
-    AllowedRequest("POST", "/workload/try", Scope.ADMIN),
+    AllowedRoute("GET", "/jobs/{job_id}/log", Scope.READ),
+    AllowedRoute("GET", "/jobs/{job_id}/losses", Scope.READ),
+    AllowedRoute("GET", "/games/{digest}", Scope.READ),
+    AllowedRoute("GET", "/peers/{peer_id}/gpus", Scope.READ),
+    AllowedRoute("POST", "/games/play", Scope.SUBMIT),
+    AllowedRoute("GET", "/health", Scope.READ),
+    AllowedRoute("GET", "/ready", Scope.READ),
+    AllowedRoute("GET", "/status", Scope.READ),
+    AllowedRoute("GET", "/metrics", Scope.READ),
+    AllowedRoute("GET", "/metrics/history", Scope.READ),
+    AllowedRoute("GET", "/admin/health", Scope.READ),
+    AllowedRoute("GET", "/sync/orphans", Scope.READ),
+    AllowedRoute("POST", "/sync/orphans/purge", Scope.ADMIN),
+    AllowedRoute("POST", "/sync/bucket/claim", Scope.ADMIN),
+    AllowedRoute("POST", "/admin/shutdown", Scope.ADMIN),
+    AllowedRoute("POST", "/admin/restart", Scope.ADMIN),
+    AllowedRoute("POST", "/admin/doctor", Scope.ADMIN),
+    AllowedRoute("POST", "/workload/try", Scope.ADMIN),
 )
 
 
-def allowed_request(method: str, path: str) -> AllowedRequest | None:
+def find_allowed_route(method: str, path: str) -> AllowedRoute | None:
     """Return the allowlist entry that matches a request, or None if the request is not allowed."""
-    return next((entry for entry in ALLOWED_REQUESTS if entry.fits(method, path)), None)
+    return next((entry for entry in ALLOWED_REQUESTS if entry.matches_request(method, path)), None)

@@ -15,10 +15,10 @@ from ringrift_cluster.relay.protocol import (
     IDLE_TIMEOUT_S,
     KEEPALIVE_FRAME,
     KEEPALIVE_INTERVAL_S,
-    AnswerHead,
     ChannelDecoder,
+    ResponseHead,
     TunnelRequest,
-    decode_head,
+    decode_response_head,
     encode_message,
 )
 
@@ -80,7 +80,7 @@ class RelayedResponse:
     BrokenFrame if the response is interrupted. The caller must call `leave`, whether or not it reads the whole body.
     """
 
-    def __init__(self, head: AnswerHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
+    def __init__(self, head: ResponseHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
         self.head = head
         self.pieces = pieces
         self._done = done
@@ -235,14 +235,14 @@ class TunnelServer:
         return True
 
 
-async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> AnswerHead | None:
+async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
     Raises NoAnswer or BrokenFrame.
     """
     async for payload in chunks:
         if payload:
-            return decode_head(payload)
+            return decode_response_head(payload)
         pending.alive = True
         if pending.begun.done():
             return None

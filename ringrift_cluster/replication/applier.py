@@ -10,8 +10,8 @@ from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.replication.broadcast import ChangeSignal
 from ringrift_cluster.replication.follower_snapshot import FollowerSnapshot, StoredSnapshot
 from ringrift_cluster.replication.options import FollowerConfig
-from ringrift_cluster.replication.protocol import OTHER_CLUSTER, Frame, SourceStatus
-from ringrift_cluster.replication.voter_client import PositionRefused, ReceivedBatch, VoterFailed
+from ringrift_cluster.replication.protocol import OTHER_CLUSTER, ReplicatedEntry, SourceStatus
+from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterFailed
 from statemachine import replica as rp
 from statemachine.errors import Halt
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
@@ -26,7 +26,7 @@ class StateDiverged(Exception):  # noqa: N818 - describes a condition
     """The local state differed from the voter's state and was discarded."""
 
 
-class Applier:
+class FollowerStateApplier:
     """Holds and updates a follower's copy of the cluster state. Runs on a single event loop."""
 
     def __init__(self, config: FollowerConfig, clock: Callable[[], float]) -> None:
@@ -99,13 +99,13 @@ class Applier:
         self.entries.restart(0)
         self.notify()
 
-    async def stored_snapshot(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
+    async def ensure_snapshot_file(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
         """Return this follower's snapshot file, writing a new one first if necessary.
 
         A new file is needed if the current one is more than `max_behind` entries old, or if the entries after it are no
         longer buffered. Raises Stale or Halted.
         """
-        machine = self.require_machine()
+        machine = self.require_state_machine()
         min_index = machine.index - max_behind
         latest = self.snapshot.latest
         if latest is None or latest.index < min_index or self.entries.since(latest.index, 1) is None:
@@ -122,9 +122,9 @@ class Applier:
 
         Raises VoterFailed, PositionRefused, or StateDiverged if the local state had to be discarded.
         """
-        machine, source = self.require_machine(), received.batch.source
+        machine, source = self.require_state_machine(), received.batch.source
         if source.cluster_id != self.cluster_id:
-            raise PositionRefused(OTHER_CLUSTER, f"{voter} belongs to a different cluster ({source.cluster_id})")
+            raise LogPositionRefused(OTHER_CLUSTER, f"{voter} belongs to a different cluster ({source.cluster_id})")
         await self._apply_entries(machine, received.batch.frames, voter)
         if self.stopped:
             return
@@ -144,14 +144,14 @@ class Applier:
         self.notify()
         self.snapshot.save_when_due(machine, self.cluster_id, source.voters)
 
-    async def _apply_entries(self, machine: StateMachine, frames: Sequence[Frame], voter: str) -> None:
+    async def _apply_entries(self, machine: StateMachine, frames: Sequence[ReplicatedEntry], voter: str) -> None:
         for count, frame in enumerate(frames, 1):
             if frame.index <= machine.index:
                 raise VoterFailed(f"voter {voter} sent entry {frame.index} out of order, after entry {machine.index}")
             try:
                 machine.apply(frame.index, frame.term, frame.entry)
             except Halt as halt:
-                self._stop(machine, str(halt))
+                self._stop_at_entry(machine, str(halt))
                 return
             if machine.chain != frame.chain:
                 self._handle_divergence(frame.index, voter)
@@ -172,7 +172,7 @@ class Applier:
         self.drop_state()
         raise StateDiverged(f"the local state diverged from voter {voter} at entry {index}")
 
-    def _stop(self, machine: StateMachine, reason: str) -> None:
+    def _stop_at_entry(self, machine: StateMachine, reason: str) -> None:
         """Stop at an entry that cannot be applied. The state stays readable if the entry needs a newer release."""
         level = machine.state.cluster.feature_level
         if level > SUPPORTED_FEATURE_LEVEL:
@@ -188,7 +188,7 @@ class Applier:
 
     # Readers
 
-    def require_machine(self) -> StateMachine:
+    def require_state_machine(self) -> StateMachine:
         """Return the state machine. Raises Halted, or Stale if no snapshot has been loaded yet."""
         if self.halted is not None:
             raise rp.Halted(self.halted)

@@ -1,4 +1,4 @@
-"""`Broadcast`: encodes each batch of Raft log entries once and writes it to all followers of this node.
+"""`LogBroadcaster`: encodes each batch of Raft log entries once and writes it to all followers of this node.
 
     new follower --> catch-up mode: receives entries from its own log position, at its own pace
                          |  caught up                     ^  reads too slowly
@@ -20,7 +20,7 @@ from typing import Any, Protocol
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.protocol import FeedSource, Frame, SourceStatus, StreamBatch
+from ringrift_cluster.replication.protocol import ReplicatedEntry, ReplicationSource, SourceStatus, StreamBatch
 from statemachine.replica import ReplicaStatus
 
 log = logging.getLogger(__name__)
@@ -42,10 +42,10 @@ class ChangeSignal:
     """Lets tasks of one event loop wait for a condition without polling."""
 
     def __init__(self) -> None:
-        self._changed = asyncio.Event()
+        self._wait_for_change = asyncio.Event()
 
     def notify(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
+        changed, self._wait_for_change = self._wait_for_change, asyncio.Event()
         changed.set()
 
     async def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
@@ -53,7 +53,7 @@ class ChangeSignal:
         try:
             async with asyncio.timeout(max(0.0, seconds)):
                 while not condition():
-                    await self._changed.wait()
+                    await self._wait_for_change.wait()
         except TimeoutError:
             return condition()
         return True
@@ -87,7 +87,7 @@ class FollowerStream:
     released: asyncio.Future[None] | None = None
 
 
-class Broadcast:
+class LogBroadcaster:
     """Streams the Raft log of one replica to its followers.
 
     The first entry after an idle period is sent immediately. Later entries are collected for a batching delay and sent
@@ -95,7 +95,7 @@ class Broadcast:
     """
 
     def __init__(
-        self, source: FeedSource, *, each_s: float, moment_s: float, beat_s: float, clock: Callable[[], float]
+        self, source: ReplicationSource, *, each_s: float, moment_s: float, beat_s: float, clock: Callable[[], float]
     ) -> None:
         self._source = source
         self._delay_per_follower_s = each_s
@@ -128,7 +128,7 @@ class Broadcast:
         if self._subscription_id is not None:
             self._source.unsubscribe(self._subscription_id)
             self._subscription_id = None
-        self._release_all()
+        self._remove_all_streams()
         self._changes.notify()
 
     def _should_close(self, stream: FollowerStream) -> bool:
@@ -152,7 +152,7 @@ class Broadcast:
             available = [entry for entry in available if entry.index <= self._index]
         entries, index, chain = self._fill_message(available, stream.index, stream.chain)
         stream.index, stream.chain = index, chain
-        return self._message(status, entries, index, chain), bool(entries)
+        return self._encode_stream_message(status, entries, index, chain), bool(entries)
 
     async def serve(self, stream: FollowerStream, first: bytes, send: Send) -> None:
         """Send the message `first` and all later messages until the stream ends. The caller completes the response."""
@@ -160,20 +160,20 @@ class Broadcast:
             message, should_send = first, True
             while True:
                 if should_send:
-                    await send(_body_event(message))
+                    await send(_asgi_body_event(message))
                 # The empty write blocks until the follower has read most of the buffered data.
-                await send(_body_event(b""))
+                await send(_asgi_body_event(b""))
                 if self._should_close(stream):
                     return
                 message, should_send = self.next_message(stream)
                 if should_send:
                     continue
-                if self._may_join(stream):
-                    await self._join(stream)
+                if self._may_join_broadcast(stream):
+                    await self._join_broadcast_group(stream)
                     continue
                 # The follower is ahead of this node or, briefly, of the broadcast group. If that persists, send a
                 # keepalive.
-                should_send = not await self._changed(stream)
+                should_send = not await self._wait_for_change(stream)
                 if should_send:
                     message, _ = self.next_message(stream)
         except Problem as problem:
@@ -181,21 +181,22 @@ class Broadcast:
         finally:
             self._broadcast_group.pop(stream, None)
 
-    async def _changed(self, stream: FollowerStream) -> bool:
+    async def _wait_for_change(self, stream: FollowerStream) -> bool:
         """Wait until a new message may be available. Return False if the keepalive interval passes first."""
         initial_index = self._index
         if not self._broadcast_group:
             self._has_new_entries = False
         return await self._changes.wait_until(
-            lambda: self._closed or self._index != initial_index or self._may_join(stream), self._keepalive_interval_s
+            lambda: self._closed or self._index != initial_index or self._may_join_broadcast(stream),
+            self._keepalive_interval_s,
         )
 
-    def _may_join(self, stream: FollowerStream) -> bool:
+    def _may_join_broadcast(self, stream: FollowerStream) -> bool:
         if self._broadcast_group:
             return (stream.index, stream.chain) == (self._index, self._chain)
         return stream.index <= self._source.status().applied
 
-    def _join(self, stream: FollowerStream) -> asyncio.Future[None]:
+    def _join_broadcast_group(self, stream: FollowerStream) -> asyncio.Future[None]:
         """Add a stream to the broadcast group, and return a future that resolves when the stream leaves the group."""
         if not self._broadcast_group:
             self._index, self._chain, self._through = stream.index, stream.chain, 0
@@ -203,7 +204,7 @@ class Broadcast:
         released = stream.released = asyncio.get_running_loop().create_future()
         self._broadcast_group[stream] = None
         if self._writer is None or self._writer.done():
-            self._writer = asyncio.create_task(self._write(), name="feed-writer")
+            self._writer = asyncio.create_task(self._run_broadcast_loop(), name="feed-writer")
             self._writer.add_done_callback(self._on_writer_done)
         return released
 
@@ -226,7 +227,7 @@ class Broadcast:
         except RuntimeError:
             return  # The event loop is closed, so there are no tasks to notify.
 
-    async def _write(self) -> None:
+    async def _run_broadcast_loop(self) -> None:
         while self._broadcast_group:
             await self._changes.wait_until(
                 lambda: self._has_new_entries or self._closed,
@@ -236,11 +237,11 @@ class Broadcast:
                 await asyncio.sleep(max(0.0, self._written_s + self._pause_s - self._clock()))
             # Clear the flag before reading the log, so that entries applied later set it again.
             self._has_new_entries = False
-            await self._release_ended()
-            await self._write_new()
+            await self._remove_expired_streams()
+            await self._broadcast_new_entries()
             self._changes.notify()
 
-    async def _release_ended(self) -> None:
+    async def _remove_expired_streams(self) -> None:
         """Remove expired or unauthorized streams from the broadcast group, at most once per keepalive interval."""
         now = self._clock()
         if now - self._checked_s < self._keepalive_interval_s:
@@ -248,11 +249,11 @@ class Broadcast:
         self._checked_s = now
         for count, stream in enumerate(list(self._broadcast_group), 1):
             if stream in self._broadcast_group and self._should_close(stream):
-                self._release(stream)
+                self._remove_stream(stream)
             if count % _STREAMS_PER_YIELD == 0:
                 await asyncio.sleep(0)
 
-    async def _write_new(self) -> None:
+    async def _broadcast_new_entries(self) -> None:
         """Broadcast new entries, or an empty message if the keepalive interval has passed."""
         elapsed_s = 0.0
         has_more = True
@@ -262,7 +263,7 @@ class Broadcast:
             cluster = next(iter(self._broadcast_group)).cluster
             if available is None or status.halted or not _cluster_ids_match(cluster, status.cluster_id):
                 # Return all streams to catch-up mode, where each is handled according to its own position.
-                self._release_all()
+                self._remove_all_streams()
                 return
             entries, index, chain = self._fill_message(available, self._index, self._chain)
             has_more = len(entries) < len(available) or len(available) == _MAX_ENTRIES_PER_READ
@@ -272,7 +273,7 @@ class Broadcast:
                 and self._clock() < self._written_s + self._keepalive_interval_s
             ):
                 break
-            message = self._message(status, entries, index, chain)
+            message = self._encode_stream_message(status, entries, index, chain)
             previous_index, self._index, self._chain, self._through = self._index, index, chain, status.applied
             self._written_s = self._clock()
             elapsed_s += await self._write_to_all(message, previous_index)
@@ -289,7 +290,7 @@ class Broadcast:
             writer = stream.writer
             if stream.index == previous_index and stream in self._broadcast_group:
                 if writer.full or writer.closed:
-                    self._release(stream)
+                    self._remove_stream(stream)
                 else:
                     writer.write_body(message)
                     stream.index, stream.chain = index, chain
@@ -299,14 +300,14 @@ class Broadcast:
                 started_s = self._clock()
         return elapsed_s + self._clock() - started_s
 
-    def _release(self, stream: FollowerStream) -> None:
+    def _remove_stream(self, stream: FollowerStream) -> None:
         del self._broadcast_group[stream]
         if stream.released is not None and not stream.released.done():
             stream.released.set_result(None)
 
-    def _release_all(self) -> None:
+    def _remove_all_streams(self) -> None:
         for stream in list(self._broadcast_group):
-            self._release(stream)
+            self._remove_stream(stream)
 
     # Messages
 
@@ -322,7 +323,9 @@ class Broadcast:
                 break
         return entries, *((entries[-1].index, entries[-1].chain) if entries else (index, chain))
 
-    def _message(self, status: ReplicaStatus, entries: Sequence[AppliedEntry], index: int, chain: bytes) -> bytes:
+    def _encode_stream_message(
+        self, status: ReplicaStatus, entries: Sequence[AppliedEntry], index: int, chain: bytes
+    ) -> bytes:
         # `status` was read before the buffer, so the buffer contains every entry up to `status.applied`.
         complete = not self._source.feed_since(index, 1)
         source_status = SourceStatus(
@@ -339,11 +342,11 @@ class Broadcast:
             chain=chain,
         )
         return protocol.encode_message(
-            StreamBatch(source_status, [Frame(e.index, e.term, e.entry, e.chain) for e in entries])
+            StreamBatch(source_status, [ReplicatedEntry(e.index, e.term, e.entry, e.chain) for e in entries])
         )
 
 
-def entries_after(source: FeedSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
+def entries_after(source: ReplicationSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
     """Return the entries after a log position, oldest first. Raises Problem if the follower needs a snapshot."""
     entries = source.feed_since(index - 1, _MAX_ENTRIES_PER_READ) if index > 0 else None
     if entries and entries[0].index == index:
@@ -367,5 +370,5 @@ def _cluster_ids_match(cluster: str, local_cluster: str) -> bool:
     return not cluster or not local_cluster or cluster == local_cluster
 
 
-def _body_event(body: bytes) -> dict[str, Any]:
+def _asgi_body_event(body: bytes) -> dict[str, Any]:
     return {"type": "http.response.body", "body": body, "more_body": True}

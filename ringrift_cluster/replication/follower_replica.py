@@ -20,11 +20,11 @@ from executors.backoff import Backoff
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
-from ringrift_cluster.replication.applier import Applier, StateDiverged
+from ringrift_cluster.replication.applier import FollowerStateApplier, StateDiverged
 from ringrift_cluster.replication.follower_snapshot import StoredSnapshot
 from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
-from ringrift_cluster.replication.voter_client import PositionRefused, TokenEnded, VoterClient, VoterFailed
+from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
 from statemachine.replica import NEVER_MS, Consistency, Proposed, Read, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
@@ -62,7 +62,7 @@ class FollowerReplica:
         self._clock = clock
         self._rng = rng or random.Random()
         self.voters = VoterClient(config.voters, http, rng=self._rng, clock=clock)
-        self.applier = Applier(config, clock)
+        self.applier = FollowerStateApplier(config, clock)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
         self._needs_snapshot = True
@@ -110,8 +110,8 @@ class FollowerReplica:
             try:
                 if self._needs_snapshot:
                     await self._fetch_snapshot()
-                await self._stream()
-            except PositionRefused as rejection:
+                await self._apply_entry_stream()
+            except LogPositionRefused as rejection:
                 log.warning("event=position_refused code=%s reason=%s", rejection.code, rejection)
                 self._needs_snapshot = True
                 if rejection.code != ENTRIES_NOT_RETAINED:
@@ -123,7 +123,7 @@ class FollowerReplica:
                 self._needs_snapshot = True
                 # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
                 self.voters.rotate()
-            except TokenEnded as error:
+            except TokenNoLongerValid as error:
                 log.error("event=shut_out reason=%s", error)
                 applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
             except VoterWithoutLeader as error:
@@ -163,10 +163,10 @@ class FollowerReplica:
         self._update_voters()
         log.info("event=bootstrapped index=%d voter=%s", stored.index, self.voters.current)
 
-    async def _stream(self) -> None:
+    async def _apply_entry_stream(self) -> None:
         """Apply entries from the current voter until the stream expires or another voter is selected."""
         applier, voter, config = self.applier, self.voters.current, self.config
-        machine = applier.require_machine()
+        machine = applier.require_state_machine()
         seconds = config.stream_s * self._rng.uniform(0.8, 1.0)
         async with aclosing(self.voters.stream(applier.cluster_id, machine.index, machine.chain, seconds)) as batches:
             async for received in batches:
@@ -188,7 +188,7 @@ class FollowerReplica:
 
     def _update_voters(self) -> None:
         local_node_id = self.config.node_id
-        urls = voter_urls_from_state(self.applier.require_machine().state)
+        urls = voter_urls_from_state(self.applier.require_state_machine().state)
         self.voters.update_addresses({name: url for name, url in urls.items() if name != local_node_id})
 
     @property
@@ -201,7 +201,7 @@ class FollowerReplica:
 
         Raises Stale or Halted.
         """
-        return await self._on_own_loop(lambda: self.applier.stored_snapshot(max_behind, self.status().voters))
+        return await self._on_own_loop(lambda: self.applier.ensure_snapshot_file(max_behind, self.status().voters))
 
     # Implementation of `Replica`
 
@@ -255,7 +255,7 @@ class FollowerReplica:
         if not await applier.wait_until(is_readable, wait_s):
             if applier.machine is None and applier.halted is None and self._replication_error:
                 raise rp.Stale(f"{self.config.node_id} has no cluster state yet: {self._replication_error}")
-            applier.require_machine()
+            applier.require_state_machine()
             if applier.applied < at_least:
                 raise rp.Stale(
                     f"{self.config.node_id} has not applied log entry {at_least} yet; it is at entry {applier.applied}"
@@ -264,7 +264,7 @@ class FollowerReplica:
                 f"the cluster state on {self.config.node_id} is {applier.age_ms / 1000:.1f} s old;"
                 f" a fresh read allows at most {self.config.fresh_s:g} s"
             )
-        return Read(query(applier.require_machine().state), applier.applied)
+        return Read(query(applier.require_state_machine().state), applier.applied)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""
@@ -282,9 +282,9 @@ class FollowerReplica:
         so their leases must expire. A follower that is only read-only keeps sending heartbeats so that its running jobs
         are not lost. Also raises ReplicaError or Refused.
         """
-        return await self._on_own_loop(lambda: self._record(beat, timeout_s))
+        return await self._on_own_loop(lambda: self._record_heartbeat(beat, timeout_s))
 
-    async def _record(self, beat: Beat, timeout_s: float) -> int:
+    async def _record_heartbeat(self, beat: Beat, timeout_s: float) -> int:
         stop_reason = self.applier.halted or self.applier.frozen
         if stop_reason is not None:
             raise rp.Halted(stop_reason)

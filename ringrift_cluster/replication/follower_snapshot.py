@@ -10,7 +10,7 @@ from pathlib import Path
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, freeze, header
+from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, build_header, freeze_state
 
 log = logging.getLogger(__name__)
 
@@ -76,9 +76,9 @@ class FollowerSnapshot:
         """Delete the snapshot file because its state does not match the Raft log."""
         self._generation += 1
         self._latest = None
-        self._remove()
+        self._delete_file()
 
-    def _remove(self) -> None:
+    def _delete_file(self) -> None:
         """Delete the file, and only log a failure: the voters reject a leftover snapshot again after a restart."""
         try:
             self.path.unlink(missing_ok=True)
@@ -103,11 +103,13 @@ class FollowerSnapshot:
             await asyncio.shield(self._saving)
 
     def _start_saving(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
-        frozen = freeze(machine)
-        head = header(frozen, cluster_id, voters)
-        self._saving = asyncio.create_task(self._write(frozen, head, self._generation), name="feed-snapshot")
+        frozen = freeze_state(machine)
+        head = build_header(frozen, cluster_id, voters)
+        self._saving = asyncio.create_task(
+            self._write_in_background(frozen, head, self._generation), name="feed-snapshot"
+        )
 
-    async def _write(self, frozen: FrozenState, head: Header, generation: int) -> None:
+    async def _write_in_background(self, frozen: FrozenState, head: Header, generation: int) -> None:
         try:
             await asyncio.to_thread(self._write_file, frozen, head)
         except OSError as error:
@@ -120,7 +122,7 @@ class FollowerSnapshot:
         if generation == self._generation:
             self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         else:
-            self._remove()  # The state was discarded while the file was being written.
+            self._delete_file()  # The state was discarded while the file was being written.
 
     def _write_file(self, frozen: FrozenState, head: Header) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)

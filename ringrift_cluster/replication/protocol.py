@@ -25,7 +25,7 @@ class SnapshotPath(Protocol):
     def path(self) -> Path: ...
 
 
-class FeedSource(Protocol):
+class ReplicationSource(Protocol):
     """A replica that followers can replicate from. It retains its most recently applied entries."""
 
     def status(self) -> ReplicaStatus: ...
@@ -77,7 +77,7 @@ Natural = Annotated[int, Meta(ge=0, le=2**62)]
 Chain = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
-class Frame(Struct, frozen=True, array_like=True):
+class ReplicatedEntry(Struct, frozen=True, array_like=True):
     """One Raft log entry and the 32-byte chained state digest after applying it."""
 
     index: Natural
@@ -112,7 +112,7 @@ class StreamBatch(Struct, frozen=True, array_like=True):
     """One message of the replication stream. A message without entries is a keepalive with the source's status."""
 
     source: SourceStatus
-    frames: list[Frame]
+    frames: list[ReplicatedEntry]
 
 
 encode = msgspec.msgpack.Encoder().encode

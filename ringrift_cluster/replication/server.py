@@ -1,4 +1,4 @@
-"""`FeedApp`: serves snapshots, and the stream of Raft log entries that follows them, to followers."""
+"""`ReplicationApp`: serves snapshots, and the stream of Raft log entries that follows them, to followers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import msgspec
 from starlette.responses import FileResponse, Response
 
 from ringrift_cluster.connections.limits import BODY_WRITER
-from ringrift_cluster.protocol.http_ranges import validate_range
+from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
 from ringrift_cluster.protocol.problems import (
     ERROR_KINDS,
     MEDIA_TYPE,
@@ -24,8 +24,8 @@ from ringrift_cluster.protocol.problems import (
     problem_headers,
 )
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.broadcast import TOKEN_VALID, Broadcast, FollowerStream
-from ringrift_cluster.replication.protocol import FeedSource
+from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
+from ringrift_cluster.replication.protocol import ReplicationSource
 from statemachine import replica as rp
 from statemachine.snapshot_format import Header, SnapshotDamaged, read_header
 
@@ -34,7 +34,7 @@ _DELAY_PER_FOLLOWER_S = 0.0003
 _MAX_BATCH_DELAY_S = 0.1
 
 
-class FeedApp:
+class ReplicationApp:
     """An ASGI application that serves GET requests for paths ending in `snapshot`, `entries` or `backup`.
 
     The response to `entries` is a stream of messages that stays open for the requested duration (see `broadcast`). The
@@ -43,7 +43,7 @@ class FeedApp:
 
     def __init__(
         self,
-        source: FeedSource,
+        source: ReplicationSource,
         *,
         each_s: float = _DELAY_PER_FOLLOWER_S,
         moment_s: float = _MAX_BATCH_DELAY_S,
@@ -55,7 +55,7 @@ class FeedApp:
         self._source = source
         self._max_streams = most
         self._clock = clock
-        self._broadcast = Broadcast(source, each_s=each_s, moment_s=moment_s, beat_s=beat_s, clock=clock)
+        self._broadcast = LogBroadcaster(source, each_s=each_s, moment_s=moment_s, beat_s=beat_s, clock=clock)
         #: Number of currently open streams.
         self.streams = 0
 
@@ -72,13 +72,13 @@ class FeedApp:
         method, path = scope["method"], scope["path"]
         match (method, path.rsplit("/", 1)[-1]):
             case ("GET" | "HEAD", "snapshot"):
-                return await self._snapshot(scope)
+                return await self._snapshot_response(scope)
             case ("GET", "backup"):
                 # A linearizable read ensures that the backup includes every write acknowledged before this request.
                 await self._source.read(lambda state: None, consistency=rp.Consistency.LINEARIZABLE)
-                return await self._snapshot(scope, max_behind=0)
+                return await self._snapshot_response(scope, max_behind=0)
             case ("GET", "entries"):
-                return self._entries(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
+                return self._entries_response(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
             case (_, "snapshot" | "entries" | "backup"):
                 allow = "GET, HEAD" if path.endswith("/snapshot") else "GET"
                 raise Problem("method_not_allowed", f"method {method} is not allowed for this path", {"allow": allow})
@@ -90,7 +90,7 @@ class FeedApp:
 
     # Snapshot
 
-    async def _snapshot(self, scope: Any, max_behind: int = 5_000) -> Response:
+    async def _snapshot_response(self, scope: Any, max_behind: int = 5_000) -> Response:
         if not self._source.status().cluster_id:
             # A snapshot includes the cluster ID, which is assigned by the first leader.
             raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
@@ -109,16 +109,16 @@ class FeedApp:
             "ringrift-term": str(head.term),
             "ringrift-chain": head.chain.hex(),
         }
-        validate_range(scope["headers"], size, "the snapshot")
+        drop_unsupported_range_header(scope["headers"], size, "the snapshot")
         return FileResponse(file.path, headers=headers, media_type="application/octet-stream")
 
     # Entries
 
-    def _entries(self, query: Mapping[str, str], scope: Any) -> Response:
+    def _entries_response(self, query: Mapping[str, str], scope: Any) -> Response:
         """Return the entry stream. Build the first message up front so that errors can still set the HTTP status."""
         seconds = _parse_number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
         after = _parse_integer(query.get("after"), "after", 2**62)
-        chain = _parse_chain(query.get("chain", ""))
+        chain = _parse_chain_digest(query.get("chain", ""))
         extensions = scope.get("extensions", {})
         if seconds and self.streams >= self._max_streams:
             raise Problem(
@@ -133,7 +133,7 @@ class FeedApp:
         if not seconds:
             return Response(first_message, media_type=protocol.MSGPACK)
         self._broadcast.open()
-        return _Stream(self, stream, first_message)
+        return _EntryStreamResponse(self, stream, first_message)
 
     async def stream(self, stream: FollowerStream, first: bytes, send: Any) -> None:
         self.streams += 1
@@ -143,10 +143,10 @@ class FeedApp:
             self.streams -= 1
 
 
-class _Stream(Response):
+class _EntryStreamResponse(Response):
     """The streaming response to a request for `entries`."""
 
-    def __init__(self, app: FeedApp, stream: FollowerStream, first: bytes) -> None:
+    def __init__(self, app: ReplicationApp, stream: FollowerStream, first: bytes) -> None:
         super().__init__(media_type=protocol.MSGPACK)
         del self.headers["content-length"]
         self._app = app
@@ -181,7 +181,7 @@ def _parse_integer(text: str | None, name: str, maximum: int) -> int:
     return value
 
 
-def _parse_chain(text: str) -> bytes:
+def _parse_chain_digest(text: str) -> bytes:
     try:
         chain = bytes.fromhex(text)
     except ValueError:

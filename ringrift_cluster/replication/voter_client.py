@@ -10,12 +10,12 @@ from pathlib import Path
 
 import httpx
 
-from executors.storage.download import Download, OffsetStream, SourceFailed, response_stream, resume_headers
+from executors.storage.download import Download, OffsetStream, TransferInterrupted, response_stream, resume_headers
 from executors.storage.store import BlobError, FileTooLarge
 from ringrift_cluster.connections.voters import (
     CONNECT_TIMEOUT_S,
     VoterConnection,
-    describe_refusal,
+    describe_voter_error,
     read_response_body,
     response_deadline,
 )
@@ -38,11 +38,11 @@ class VoterFailed(Exception):  # noqa: N818 - describes a condition
     """A voter was unreachable or sent an invalid response. Another voter may succeed."""
 
 
-class TokenEnded(Exception):  # noqa: N818 - an expected outcome
+class TokenNoLongerValid(Exception):  # noqa: N818 - an expected outcome
     """This node's token has expired or was revoked."""
 
 
-class PositionRefused(Problem):
+class LogPositionRefused(Problem):
     """The voter cannot resume replication from this follower's log position. `code` gives the reason."""
 
 
@@ -84,9 +84,9 @@ class VoterClient(VoterConnection):
                 if response.status_code != 200:
                     problem = await _read_error_response(response)
                     if response.status_code == 409:
-                        raise PositionRefused(problem.code, problem.detail)
-                    raise _feed_error(voter, response.status_code, problem)
-                async with aclosing(self._batches(response, voter, requested_at)) as batches:
+                        raise LogPositionRefused(problem.code, problem.detail)
+                    raise _replication_request_error(voter, response.status_code, problem)
+                async with aclosing(self._read_batches(response, voter, requested_at)) as batches:
                     async for received in batches:
                         yield received
         except httpx.HTTPError as error:
@@ -94,7 +94,7 @@ class VoterClient(VoterConnection):
         if self._clock() - requested_at < seconds * _MIN_DURATION_FRACTION:
             raise VoterFailed(f"voter {voter} closed the replication stream early")
 
-    async def _batches(
+    async def _read_batches(
         self, response: httpx.Response, voter: str, requested_at: float
     ) -> AsyncGenerator[ReceivedBatch, None]:
         decoder = protocol.MessageDecoder()
@@ -137,11 +137,11 @@ class VoterClient(VoterConnection):
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:
                     if response.status_code not in (200, 206):
                         problem = await _read_error_response(response)
-                        raise _feed_error(voter, response.status_code, problem)
+                        raise _replication_request_error(voter, response.status_code, problem)
                     etag = response.headers.get("etag", "")
                     yield response_stream(response, offset)
             except httpx.HTTPError as error:
-                raise SourceFailed(describe_error(error)) from error
+                raise TransferInterrupted(describe_error(error)) from error
 
         try:
             await Download(target, protocol.MAX_SNAPSHOT_BYTES, asyncio.to_thread).complete(request_remainder)
@@ -151,15 +151,15 @@ class VoterClient(VoterConnection):
             raise VoterFailed(f"failed to download the snapshot from voter {voter} ({error})") from error
 
 
-def _feed_error(voter: str, status: int, problem: ProblemDocument) -> VoterFailed | TokenEnded:
+def _replication_request_error(voter: str, status: int, problem: ProblemDocument) -> VoterFailed | TokenNoLongerValid:
     """Return the exception for a rejected stream or snapshot request.
 
     Only an expired or revoked token is fatal. After any other error, another voter may accept the request.
     """
     return (
-        TokenEnded(problem.detail)
+        TokenNoLongerValid(problem.detail)
         if problem.code == "token_over"
-        else VoterFailed(describe_refusal(voter, status, problem))
+        else VoterFailed(describe_voter_error(voter, status, problem))
     )
 
 

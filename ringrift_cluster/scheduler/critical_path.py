@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from statemachine.evaluation.validations import CALIBRATION_PREFIX, validations
+from statemachine.evaluation.validations import CALIBRATION_PREFIX, validation_items
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.populations import ROUND
 from statemachine.schema.work import Work
@@ -15,7 +15,7 @@ from statemachine.work.window import totals_with_shared_games
 NEXT_STEP_MS = 2_000
 
 
-class Awaited(IntEnum):
+class BlockedResult(IntEnum):
     """The result that a work item blocks, in order of decreasing urgency."""
 
     #: A gating decision, or the selection in a round of population-based training.
@@ -29,32 +29,32 @@ class Awaited(IntEnum):
     NOTHING = 4
 
 
-def awaited(state: State, item: Work) -> Awaited:
+def result_blocked_by(state: State, item: Work) -> BlockedResult:
     """Return the result that a work item blocks. A resumed inconclusive gating match is only as urgent as a rating."""
     spec = item.spec
     config = state.config(spec.config)
     if config is None:
-        return Awaited.NOTHING
+        return BlockedResult.NOTHING
     if spec.gauntlet.rpartition(ROUND)[0] in state.populations:
-        return Awaited.VERDICT
+        return BlockedResult.VERDICT
     if spec.work_type == "evaluation" and spec.gauntlet not in state.plans:
         models = (state.models.get(source.digest) for source in spec.inputs)
         test = state.gauntlets.get(spec.gauntlet)
         is_first_run = test is None or test.spec.cap_games <= config.gate.cap_games
         has_candidate = any(model is not None and model.status is ModelStatus.CANDIDATE for model in models)
         return (
-            Awaited.VERDICT
+            BlockedResult.VERDICT
             if is_first_run and (has_candidate or item.work.startswith(CALIBRATION_PREFIX))
-            else Awaited.RATING
+            else BlockedResult.RATING
         )
     if item.work.startswith(f"training-{spec.config}-"):
         # This also matches preprocessing items, whose names start with the name of their training item.
-        return Awaited.MODEL
+        return BlockedResult.MODEL
     totals = totals_with_shared_games(state, spec.config)
     if spec.work_type == "selfplay" and totals is not None:
-        needs_games = totals.new_games < config.training.games_between
-        return Awaited.TRAINING if needs_games else Awaited.NOTHING
-    return Awaited.TRAINING if spec.work_type in ("selfplay", "initial") else Awaited.NOTHING
+        needs_games = totals.untrained_game_count < config.training.games_between
+        return BlockedResult.TRAINING if needs_games else BlockedResult.NOTHING
+    return BlockedResult.TRAINING if spec.work_type in ("selfplay", "initial") else BlockedResult.NOTHING
 
 
 def gating_work_expected(state: State) -> bool:
@@ -69,6 +69,6 @@ def gating_work_expected(state: State) -> bool:
 
 def _last_step_ms(state: State, key: str, digest: str) -> int:
     """Return the latest time at which a candidate was created, finished a baseline check or began a gating match."""
-    end_times = (item.finished_at_ms for item in validations(state, key, digest)[0])
+    end_times = (item.finished_at_ms for item in validation_items(state, key, digest)[0])
     start_times = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))
     return max([state.models[digest].created_at_ms, *end_times, *start_times])

@@ -41,7 +41,7 @@ def elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
     return rating.elo, rating.stderr
 
 
-def progress(state: State, config: str) -> LearningProgress:
+def learning_progress(state: State, config: str) -> LearningProgress:
     """Return the Elo that a config's recent models gained per GPU-hour, counting the time of all of its jobs."""
     evaluated_statuses = (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED)
     newest_first = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
@@ -68,7 +68,7 @@ def progress(state: State, config: str) -> LearningProgress:
     return LearningProgress(sum(gains), hours, sum(gains) / hours, math.sqrt(variance) / hours)
 
 
-def curriculum_terms(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
+def curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
     """Return each config's curriculum priority term, between -2 and +3.
 
     The term is twice the relative deviation of the config's Elo per GPU-hour from the mean, reduced if the estimate is
@@ -76,10 +76,10 @@ def curriculum_terms(estimates: Mapping[str, LearningProgress]) -> dict[str, flo
     """
     rates = [estimate.elo_per_gpu_hour for estimate in estimates.values() if estimate.gpu_hours]
     mean = max(sum(rates) / len(rates), 0.0) if rates else 0.0
-    return {key: _term(estimate, mean) for key, estimate in estimates.items()}
+    return {key: _priority_term(estimate, mean) for key, estimate in estimates.items()}
 
 
-def _term(estimate: LearningProgress, mean: float) -> float:
+def _priority_term(estimate: LearningProgress, mean: float) -> float:
     if not mean or not estimate.gpu_hours:
         return 0.0
     confidence = 1 / (1 + (estimate.error / mean) ** 2)

@@ -25,8 +25,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ringrift_cluster.scheduler.critical_path import Awaited, awaited
-from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_terms, progress
+from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
+from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_priorities, learning_progress
 from statemachine.accounting import usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -42,7 +42,7 @@ MIN_PRIORITY_FRACTION = 0.25
 DEFAULT_PRIORITY = 10.0
 
 
-class Priority(Struct, frozen=True):
+class ConfigPriority(Struct, frozen=True):
     """The terms that determine a config's share of machine time."""
 
     weight: float
@@ -58,29 +58,29 @@ class Priority(Struct, frozen=True):
         return max(self.weight + self.elo + self.curriculum + self.boost + self.starvation, 0.0)
 
 
-def priorities(state: State, known: Mapping[str, LearningProgress] | None = None) -> dict[str, Priority]:
+def config_priorities(state: State, known: Mapping[str, LearningProgress] | None = None) -> dict[str, ConfigPriority]:
     """Return the priority of each enabled config."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
-    known = known or {key: progress(state, key) for key in configs}
-    terms = curriculum_terms(known)
-    result: dict[str, Priority] = {}
+    known = known or {key: learning_progress(state, key) for key in configs}
+    terms = curriculum_priorities(known)
+    result: dict[str, ConfigPriority] = {}
     for key, config in configs.items():
         # A branch uses its parent config's priority, so that both train under the same conditions.
-        game = state.index.game_of(key)
+        game = state.index.root_config(key)
         priority_source = game if game in configs else key
         family = [member for member in (game, *state.index.branches.get(game, ())) if member in configs]
-        result[key] = Priority(
+        result[key] = ConfigPriority(
             weight=configs[priority_source].weight,
             elo=min(max(known[priority_source].elo / ELO_PER_POINT, 0.0), 3.0),
             curriculum=terms[priority_source],
             boost=configs[priority_source].boost,
-            starvation=_starvation(state, priority_source),
+            starvation=_starvation_bonus(state, priority_source),
             share=max(config.weight, 1) / sum(max(configs[member].weight, 1) for member in family),
         )
     return result
 
 
-def _starvation(state: State, key: str) -> float:
+def _starvation_bonus(state: State, key: str) -> float:
     """Return the starvation term, which grows while a config that has run self-play before has no self-play jobs."""
     end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
     if not end_times or state.index.live("selfplay", key):
@@ -88,7 +88,7 @@ def _starvation(state: State, key: str) -> float:
     return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 
 
-def config_shares(priority: Mapping[str, Priority]) -> dict[str, float]:
+def config_shares(priority: Mapping[str, ConfigPriority]) -> dict[str, float]:
     """Return the relative share of each config, with a minimum so that no config starves."""
     minimum = MIN_PRIORITY_FRACTION * sum(terms.sum for terms in priority.values()) / max(len(priority), 1) or 1.0
     return {key: max(terms.sum, minimum) * terms.share for key, terms in priority.items()}
@@ -117,24 +117,24 @@ class ShareTracker:
         self.use(name, 0.0)
         return self._part(name) / self.parts
 
-    def fair(self, name: str) -> float:
+    def fair_usage(self, name: str) -> float:
         """Return the part of the total usage that a consumer is entitled to."""
         return self._total * self.wanted(name)
 
     def had(self, name: str) -> float:
         """Return the ratio of a consumer's usage to its fair usage."""
-        return self.used.get(name, 0.0) / max(self.fair(name), 1.0)
+        return self.used.get(name, 0.0) / max(self.fair_usage(name), 1.0)
 
     def is_over(self, name: str) -> bool:
         """Return whether a consumer exceeds its fair usage by more than one job's time. A smaller excess is noise."""
-        return self.used.get(name, 0.0) - self.fair(name) > MIN_JOB_CHARGE_MS
+        return self.used.get(name, 0.0) - self.fair_usage(name) > MIN_JOB_CHARGE_MS
 
     @property
     def level(self) -> float:
         """The total usage divided by the total weight, which is the fair usage of a consumer with weight 1."""
         return self._total / self.parts
 
-    def weighted(self, name: str) -> float:
+    def weighted_usage(self, name: str) -> float:
         """Return a consumer's usage divided by its weight.
 
         This sorts consumers in the same order as `had`, but does not change when other consumers' usage does.
@@ -146,7 +146,7 @@ class ShareTracker:
         return (self.used[name] - MIN_JOB_CHARGE_MS) / self._part(name)
 
 
-class RunningUsage:
+class RunningJobUsage:
     """The machine time of running jobs. It is updated incrementally, because there may be tens of thousands of jobs."""
 
     def __init__(self, jobs: Iterable[Job] = ()) -> None:
@@ -176,21 +176,21 @@ def _kind(job: Job) -> tuple[str, str, int, int]:
     return job.work_type, job.config, len(job.gpus), job.sharers or 1
 
 
-class Urgency(NamedTuple):
+class UrgencyKey(NamedTuple):
     """A sort key for work items. Lower values are scheduled first."""
 
     #: The critical path rank, which is compared before fair shares. It is capped at `Awaited.TRAINING`.
-    first: Awaited
+    first: BlockedResult
     #: The negated priority of the work item.
     priority: int
-    waits: Awaited
+    waits: BlockedResult
 
 
-class Balance:
+class FairShareBalance:
     """Compares the recent usage of work types and configs with their fair shares, separately for GPUs and CPUs."""
 
-    def __init__(self, state: State, running: RunningUsage, share: Mapping[str, float] | None = None) -> None:
-        share = config_shares(priorities(state)) if share is None else share
+    def __init__(self, state: State, running: RunningJobUsage, share: Mapping[str, float] | None = None) -> None:
+        share = config_shares(config_priorities(state)) if share is None else share
         self.state = state
         self._now_ms = state.now_ms
         #: A work item whose priority exceeds that of every gating and training stage is scheduled ahead of them.
@@ -202,19 +202,21 @@ class Balance:
             lambda: ShareTracker(lambda config: share.get(config, DEFAULT_PRIORITY))
         )
         for record in state.usage.values():
-            self._use(record.on_gpu, record.work_type, record.config, usage.recent_ms(record, state.now_ms))
+            self._add_usage(
+                record.on_gpu, record.work_type, record.config, usage.decayed_usage_ms(record, state.now_ms)
+            )
         for on_gpu, work_type, config, cost_ms in running.costs(state.now_ms):
-            self._use(on_gpu, work_type, config, cost_ms)
+            self._add_usage(on_gpu, work_type, config, cost_ms)
         for work_type, config, group in state.index.groups():
             for _, _, name in islice(group.queue, 1):
-                self._use(state.needs_of(state.work[name].spec).gpus > 0, work_type, config, 0.0)
+                self._add_usage(state.resource_needs(state.work[name].spec).gpus > 0, work_type, config, 0.0)
 
     def add(self, job: Job) -> None:
         """Charge the usage of a job that is running or about to start."""
-        cost = usage.cost_ms(job, max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS))
-        self._use(bool(job.gpus), job.work_type, job.config, cost)
+        cost = usage.job_machine_ms(job, max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS))
+        self._add_usage(bool(job.gpus), job.work_type, job.config, cost)
 
-    def _use(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
+    def _add_usage(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
         self.types[on_gpu].use(work_type, cost_ms)
         self.configs[on_gpu, work_type].use(config, cost_ms)
 
@@ -222,13 +224,15 @@ class Balance:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over(work_type)
 
-    def place(self, item: Work) -> Urgency:
+    def place(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
-        blocked_result, priority = awaited(self.state, item), item.spec.priority
+        blocked_result, priority = result_blocked_by(self.state, item), item.spec.priority
         critical_rank = (
-            Awaited.VERDICT if priority > self._max_stage_priority else min(blocked_result, Awaited.TRAINING)
+            BlockedResult.VERDICT
+            if priority > self._max_stage_priority
+            else min(blocked_result, BlockedResult.TRAINING)
         )
-        return Urgency(critical_rank, -priority, blocked_result)
+        return UrgencyKey(critical_rank, -priority, blocked_result)
 
     def urgency(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
         """Return the full sort key of a work item. Lower keys are scheduled first.
@@ -240,5 +244,8 @@ class Balance:
         """
         spec, rank = item.spec, self.place(item)
         types, configs = self.types[on_gpu], self.configs[on_gpu, spec.work_type]
-        over_share = rank.first is Awaited.TRAINING and types.is_over(spec.work_type), configs.is_over(spec.config)
+        over_share = (
+            rank.first is BlockedResult.TRAINING and types.is_over(spec.work_type),
+            configs.is_over(spec.config),
+        )
         return rank.first, *over_share, *rank[1:], types.had(spec.work_type), configs.had(spec.config), item.seq

@@ -22,7 +22,7 @@ EPSILON = 1e-6
 DEFAULT_WEIGHTS = {"hex8_2p": 1, "square8_2p": 1, "square19_2p": 1, "hexagonal_2p": 1}
 
 
-class GpuRange(NamedTuple):
+class GpuPowerRange(NamedTuple):
     """The range of GPUs that is preferred for a board size."""
 
     #: The power ratings of the weakest and the strongest GPU in the range.
@@ -31,7 +31,7 @@ class GpuRange(NamedTuple):
     #: The GPU time that these configs need relative to other configs of equal weight. It is lower on stronger GPUs.
     time: float
 
-    def misses(self, power: int) -> int:
+    def distance_outside(self, power: int) -> int:
         """Return how far a GPU's power is outside this range, or 0 if it is inside."""
         return max(self.least - power, power - self.most, 0)
 
@@ -45,7 +45,7 @@ def board_size_class(config: str) -> int:
     return round(2 * math.log2(width)) if width > 1 else 0
 
 
-def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuRange]:
+def gpu_ranges_by_board(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuPowerRange]:
     """Return the preferred GPUs for each board size. The result is empty unless there are several board sizes.
 
     `weights` holds the weight of each config that runs self-play on GPUs. `powers` maps a power rating to the number of
@@ -58,16 +58,19 @@ def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict
     unassigned = {power: float(count) for power, count in sorted(powers.items()) if count}
     if len(sizes) < 2 or not unassigned:
         return {}
-    gpus, total_throughput = sum(unassigned.values()), sum(count * speed(power) for power, count in unassigned.items())
+    gpus, total_throughput = (
+        sum(unassigned.values()),
+        sum(count * estimate_selfplay_speed(power) for power, count in unassigned.items()),
+    )
     ranges = {}
     for size, weight in sorted(sizes.items()):
         fraction = weight / sizes.total()
         assigned_powers, gpu_count = _assign_weakest(unassigned, fraction * total_throughput)
-        ranges[size] = GpuRange(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
+        ranges[size] = GpuPowerRange(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
     return ranges
 
 
-def speed(power: int) -> float:
+def estimate_selfplay_speed(power: int) -> float:
     """Estimate the relative self-play speed of a GPU from its power rating."""
     return math.sqrt(power)
 
@@ -79,10 +82,10 @@ def _assign_weakest(left: dict[int, float], throughput: float) -> tuple[list[int
     """
     assigned_powers, gpu_count = [], 0.0
     for power in list(left):
-        count = min(left[power], throughput / speed(power))
+        count = min(left[power], throughput / estimate_selfplay_speed(power))
         assigned_powers.append(power)
         gpu_count += count
-        throughput -= count * speed(power)
+        throughput -= count * estimate_selfplay_speed(power)
         left[power] -= count
         if left[power] > EPSILON:
             return assigned_powers[:-1] or assigned_powers, gpu_count

@@ -140,11 +140,11 @@ MAX_MIG_SLICES = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
 
 
 @lru_cache(4096)
-def gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
+def relative_gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
     """Return the relative power of a GPU from its driver-reported name. Set `shared` if the GPU uses system memory."""
     words = f" {' '.join(re.findall(r'[A-Z0-9]+', name.upper()))} "
     if " APPLE " in words or " MPS " in words:
-        return _apple_power(words)
+        return _apple_gpu_rating(words)
     gib = memory_bytes / GIB
     power = next((float(power) for keyword, power in GPU_POWER if f" {keyword} " in words), 0.0)
     if not power and LEGACY_GPU_PATTERN.search(words):
@@ -159,20 +159,20 @@ def gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
     return max(round(power), 1)
 
 
-def _apple_power(words: str) -> int:
+def _apple_gpu_rating(words: str) -> int:
     generation = re.search(r" M(\d+) ", words)
     size = next((factor for part, factor in APPLE.items() if f" {part} " in words), 1.0)
     return min(round(size * (3 + int(generation[1]) if generation else 3)), MAX_APPLE_POWER)
 
 
-def gpu_powers(peer: Peer) -> Mapping[str, int]:
+def node_gpu_ratings(peer: Peer) -> Mapping[str, int]:
     """Return the power rating of each GPU of a node, by UUID."""
-    return {gpu.uuid: _power(gpu, peer) for gpu in peer.facts.gpus}
+    return {gpu.uuid: _device_rating(gpu, peer) for gpu in peer.facts.gpus}
 
 
-def _power(gpu: Gpu, peer: Peer) -> int:
+def _device_rating(gpu: Gpu, peer: Peer) -> int:
     shared = bool(gpu.memory_bytes) and gpu.memory_bytes == peer.facts.ram_bytes
-    power = gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
+    power = relative_gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
     if not gpu.part_of or " MIG " in gpu.name:
         return power
     # For a partitioned GPU, the name describes the whole device, but the memory size is that of the partition.

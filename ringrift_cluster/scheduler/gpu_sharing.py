@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, lru_cache
 from statistics import median
 
-from ringrift_cluster.scheduler.gpu_performance import gpu_power
+from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
 from statemachine.accounting import speeds
 from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
@@ -45,10 +45,10 @@ def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
         if measurement.work_type == MEASURED_WORK_TYPE and state.now_ms - measurement.at_ms < MEASUREMENT_TTL_MS
     ]
     samples = tuple(
-        (measurement.config, (measurement.device, measurement.sharers), speeds.median(measurement))
+        (measurement.config, (measurement.device, measurement.sharers), speeds.median_games_per_hour(measurement))
         for measurement in measurements
     )
-    measured = _measured(state, measurements)
+    measured = _measured_sharing_levels(state, measurements)
     rates = {gpu: rate for gpu, rate in gpu_speeds(samples).items() if gpu in measured}
 
     @cache
@@ -64,14 +64,14 @@ def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
     return max_jobs
 
 
-def _measured(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
+def _measured_sharing_levels(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
     """Return the (GPU name, jobs per GPU) pairs that have enough measurements to be compared.
 
     Some configs never run on a given GPU, because they are restricted to other nodes or have reached their target
     rating. A full series of measurements from a single config is therefore also sufficient.
     """
     gpu_config_count = sum(
-        config.enabled and config.selfplay.stock > 0 and state.needs_of(config.selfplay.stage).gpus > 0
+        config.enabled and config.selfplay.stock > 0 and state.resource_needs(config.selfplay.stage).gpus > 0
         for config in state.configs().values()
     )
     required_configs = min(MIN_MEASURED_CONFIGS, gpu_config_count) or MIN_MEASURED_CONFIGS
@@ -94,7 +94,7 @@ def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tu
             by_config[config].append((gpu, speed))
             by_gpu[gpu].append((config, speed))
     # The fit is not sensitive to its starting point, and this estimate is close to the result.
-    rates = {(device, jobs): gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
+    rates = {(device, jobs): relative_gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
     for _ in range(FIT_ITERATIONS):
         config_factors = {
             config: median(speed / rates[gpu] for gpu, speed in pairs) for config, pairs in by_config.items()
@@ -105,7 +105,7 @@ def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tu
     return rates
 
 
-def target_jobs(state: State, needs: Needs) -> dict[str, int]:
+def target_jobs_per_node(state: State, needs: Needs) -> dict[str, int]:
     """Return how many self-play jobs with these resource needs each node should run if it has no other work."""
     max_jobs = max_jobs_per_gpu(state)
     return {

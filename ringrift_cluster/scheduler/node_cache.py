@@ -9,11 +9,16 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ringrift_cluster.scheduler import training_placement
-from ringrift_cluster.scheduler.fair_share import Balance, RunningUsage, config_shares, priorities
-from ringrift_cluster.scheduler.gpu_affinity import DEFAULT_WEIGHTS, GpuRange, board_size_class, suitable_gpus
-from ringrift_cluster.scheduler.gpu_performance import gpu_powers
+from ringrift_cluster.scheduler.fair_share import FairShareBalance, RunningJobUsage, config_priorities, config_shares
+from ringrift_cluster.scheduler.gpu_affinity import (
+    DEFAULT_WEIGHTS,
+    GpuPowerRange,
+    board_size_class,
+    gpu_ranges_by_board,
+)
+from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
-from ringrift_cluster.scheduler.node_selection import Demand, OfferCache, is_loaded, work_offer_function
+from ringrift_cluster.scheduler.node_selection import NodeRequirements, OfferCache, is_overloaded, work_offer_function
 from ringrift_cluster.scheduler.training_placement import reservation_offer
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
@@ -41,13 +46,13 @@ class NodeCache:
     """A cache of the schedulable nodes and the machine time that their jobs have used."""
 
     def __init__(self) -> None:
-        self.for_work: OfferCache[Demand] = OfferCache(
-            work_offer_function(self._max_jobs, lambda size: self._suitable.get(size))
+        self.for_work: OfferCache[NodeRequirements] = OfferCache(
+            work_offer_function(self._max_jobs_per_device, lambda size: self._suitable.get(size))
         )
         self.for_reservations: OfferCache[training_placement.ReservationDemand] = OfferCache(
             reservation_offer, of_all=True
         )
-        self._running = RunningUsage()
+        self._running = RunningJobUsage()
         self._seen: dict[str, _CachedNode] = {}
         #: The fair share of each config.
         self.share: Mapping[str, float] = {}
@@ -58,7 +63,7 @@ class NodeCache:
         self._sharing: dict[str, int] = {}
         #: The number of GPUs with each power rating, and the preferred GPUs for each board size.
         self._powers: Counter[int] = Counter()
-        self._suitable: Mapping[int, GpuRange] = {}
+        self._suitable: Mapping[int, GpuPowerRange] = {}
         #: The weights of the configs that run self-play on GPUs.
         self._weights: Mapping[str, int] = {}
         #: The settings that the cached values were computed from, and the time of that computation.
@@ -72,12 +77,12 @@ class NodeCache:
         index, cached = state.index, self._seen
         for name, peer in state.peers.items():
             job_names = index.live_jobs.get(name, {})
-            failures = quarantine.failures(peer, state.now_ms, state.timing) if peer.failures else 0
+            failures = quarantine.node_failure_count(peer, state.now_ms, state.timing) if peer.failures else 0
             # Job names are unique and kept in insertion order, so the count and the last name reveal any change.
             fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failures
             previous = cached.get(name)
             if previous is None or fingerprint != previous.mark or not _same_for_scheduling(peer, previous.peer):
-                self._write(
+                self._store_node(
                     state,
                     name,
                     _CachedNode(
@@ -86,12 +91,12 @@ class NodeCache:
                 )
         if len(cached) > len(state.peers):
             for name in cached.keys() - state.peers.keys():
-                self._remove(name)
+                self._remove_node(name)
         self._refresh_estimates(state)
 
-    def balance(self, state: State) -> Balance:
+    def balance(self, state: State) -> FairShareBalance:
         """Return the fair-share usage of all work types and configs, including running jobs."""
-        return Balance(state, self._running, self.share)
+        return FairShareBalance(state, self._running, self.share)
 
     def target_jobs(self, state: State, needs: Needs) -> int:
         """Return how many self-play jobs with these resource needs the cluster should run if it has no other work.
@@ -101,26 +106,26 @@ class NodeCache:
         targets = self._targets.setdefault(needs, {})
         if len(targets) < len(self._seen):
             for name in list(islice((name for name in self._seen if name not in targets), MAX_COUNTED)):
-                targets[name] = node_target_jobs(state, self._seen[name].peer, needs, self._max_jobs)
+                targets[name] = node_target_jobs(state, self._seen[name].peer, needs, self._max_jobs_per_device)
         return sum(targets.values())
 
-    def _write(self, state: State, name: str, entry: _CachedNode) -> None:
+    def _store_node(self, state: State, name: str, entry: _CachedNode) -> None:
         if name in self._seen:
-            self._remove(name)
+            self._remove_node(name)
         self._seen[name] = entry
         for job in entry.jobs:
             self._running.add(job)
         if _is_schedulable(entry.peer):
-            self._powers.update(gpu_powers(entry.peer).values())
+            self._powers.update(node_gpu_ratings(entry.peer).values())
             self.for_work.write(name, entry.peer, entry.jobs)
             self.for_reservations.write(name, entry.peer, entry.jobs)
 
-    def _remove(self, name: str) -> None:
+    def _remove_node(self, name: str) -> None:
         entry = self._seen.pop(name)
         for job in entry.jobs:
             self._running.remove(job)
         if _is_schedulable(entry.peer):
-            self._powers.subtract(gpu_powers(entry.peer).values())
+            self._powers.subtract(node_gpu_ratings(entry.peer).values())
         for targets in self._targets.values():
             targets.pop(name, None)
         self.for_work.remove(name)
@@ -130,14 +135,14 @@ class NodeCache:
         """Recompute config shares and GPU preferences if the settings have changed or the cache has expired."""
         rules = state.limits, state.timing, state.configs()
         changed = len(self._rules) != len(rules) or any(a is not b for a, b in zip(rules, self._rules, strict=True))
-        weights = _weights(state)
-        suitable = suitable_gpus(weights or DEFAULT_WEIGHTS, self._powers)
+        weights = _gpu_config_weights(state)
+        suitable = gpu_ranges_by_board(weights or DEFAULT_WEIGHTS, self._powers)
         changed |= suitable != self._suitable
         if not changed and state.now_ms < self._refreshed_at_ms + CACHE_TTL_MS:
             return
         self._rules, self._refreshed_at_ms = rules, state.now_ms
         self._weights, self._suitable = weights, suitable
-        self.share = {key: part * self.time(key) for key, part in config_shares(priorities(state)).items()}
+        self.share = {key: part * self.time(key) for key, part in config_shares(config_priorities(state)).items()}
         self._measured = max_jobs_per_gpu(state)
         sharing = {device: self._measured(device) for device in self._sharing}
         if changed or sharing != self._sharing:
@@ -151,16 +156,16 @@ class NodeCache:
         gpu_range = self._suitable.get(board_size_class(config)) if config in self._weights else None
         return gpu_range.time if gpu_range else 1.0
 
-    def _max_jobs(self, device: str) -> int:
+    def _max_jobs_per_device(self, device: str) -> int:
         if device not in self._sharing:
             self._sharing[device] = self._measured(device)
         return self._sharing[device]
 
 
-def _weights(state: State) -> Mapping[str, int]:
+def _gpu_config_weights(state: State) -> Mapping[str, int]:
     """Return the weights of the enabled configs that run self-play on GPUs."""
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
-    return {key: config.weight for key, config in enabled.items() if state.needs_of(config.selfplay.stage).gpus}
+    return {key: config.weight for key, config in enabled.items() if state.resource_needs(config.selfplay.stage).gpus}
 
 
 def _is_schedulable(peer: Peer) -> bool:
@@ -178,7 +183,7 @@ def _same_for_scheduling(a: Peer, b: Peer) -> bool:
         and a.gpu_drains == b.gpu_drains
         and a.left == b.left
         and (a.programs is b.programs or a.lacking == b.lacking)
-        and (a.load is b.load or is_loaded(a) == is_loaded(b))
+        and (a.load is b.load or is_overloaded(a) == is_overloaded(b))
     )
 
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
-from ringrift_cluster.scheduler.gpu_affinity import GpuRange, board_size_class
-from ringrift_cluster.scheduler.gpu_performance import gpu_powers
+from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, board_size_class
+from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.jobs import quarantine
@@ -50,7 +50,7 @@ class Allocation:
     suits: bool = True
 
 
-class Demand(NamedTuple):
+class NodeRequirements(NamedTuple):
     """A work item's requirements on a node. If no node fits one item, no node fits any item with the same demand."""
 
     #: The work type if it needs whole GPUs. Empty for all other types, which follow the same placement rules.
@@ -64,15 +64,15 @@ class Demand(NamedTuple):
     lacked: tuple[str, ...] = ()
 
 
-def demand_of(state: State, work_type: str, config: str, needs: Needs, template: str) -> Demand:
+def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
     """Return the demand of work items with the given type, config, resource needs and template."""
     measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
     kind = work_type if work_type in WHOLE_GPU_TYPES else ""
     size = board_size_class(config) if needs.gpus else 0
-    return Demand(kind, needs, measured, size, programs_missing_on_nodes(state, template, config))
+    return NodeRequirements(kind, needs, measured, size, programs_missing_on_nodes(state, template, config))
 
 
-def is_loaded(peer: Peer) -> bool:
+def is_overloaded(peer: Peer) -> bool:
     """Return whether a node is short of CPU or memory, including usage by processes outside the cluster."""
     if not (load := peer.load):
         return False
@@ -97,14 +97,14 @@ NodeRank = tuple[tuple[int, ...], int, int, str]
 
 
 def rank_node(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
-    failures = quarantine.failures(peer, state.now_ms, state.timing)
+    failures = quarantine.node_failure_count(peer, state.now_ms, state.timing)
     slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
     # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
     return (failures.bit_length() > 2, *offer.cost), -slots, failures, peer.peer
 
 
 @dataclass(slots=True)
-class _Ranking:
+class _OfferRanking:
     """The offers of all nodes for one demand, best first."""
 
     order: SortedTuples[NodeRank] = field(default_factory=SortedTuples)
@@ -124,14 +124,14 @@ class OfferCache(Generic[D]):
         self._jobs: dict[str, Sequence[Job]] = {}
         #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
-        self._rankings: dict[D, _Ranking] = {}
+        self._rankings: dict[D, _OfferRanking] = {}
         self._evaluations_left = 0
         self._holders: dict[tuple[str, ...], Counter[str]] = {}
 
     def begin(self, *, everywhere: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
         for name in self._planned:
-            self._changed(name)
+            self._invalidate_node(name)
         self._planned.clear()
         self._holders.clear()
         self._evaluations_left = sys.maxsize if everywhere else MAX_NODE_EVALUATIONS
@@ -143,13 +143,13 @@ class OfferCache(Generic[D]):
     def write(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
         """Add or update a schedulable node and its jobs."""
         self._peers[name], self._jobs[name] = peer, jobs
-        self._changed(name)
+        self._invalidate_node(name)
 
     def remove(self, name: str) -> None:
         """Remove a node that is no longer schedulable."""
         if self._peers.pop(name, None) is not None:
             del self._jobs[name]
-            self._changed(name)
+            self._invalidate_node(name)
 
     def jobs(self, name: str) -> Sequence[Job]:
         """Return a node's jobs, including the changes planned in the current pass."""
@@ -158,18 +158,18 @@ class OfferCache(Generic[D]):
     def plan(self, name: str, jobs: Sequence[Job]) -> None:
         """Record the jobs that a node is expected to have after the current pass."""
         self._planned[name] = jobs
-        self._changed(name)
+        self._invalidate_node(name)
 
     def best(self, state: State, demand: D, item: Work) -> Allocation | None:
         """Return the best allocation for a work item, or None if there is none.
 
         Nodes on which the item has already failed come last. Ties go to the node that stores the most inputs.
         """
-        ranking = self._ranking(state, demand)
+        ranking = self._refresh_ranking(state, demand)
         best = next((rank for rank in ranking.order if rank[-1] not in item.failed_on), ranking.order.first())
         if best is None or (self._requires_all_nodes and ranking.changed):
             return None
-        local_inputs = self._local(state, item.reads)
+        local_inputs = self._count_local_inputs(state, item.reads)
         holders = (
             ranking.offers[name][0] for name in local_inputs if name in ranking.offers and name not in item.failed_on
         )
@@ -181,17 +181,17 @@ class OfferCache(Generic[D]):
         reason = f"power={-offer.cost[-1]} local_inputs={local_inputs.get(name, 0)} room={-slots} failures={failures}"
         return Allocation(self._peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
-    def _changed(self, name: str) -> None:
+    def _invalidate_node(self, name: str) -> None:
         for ranking in self._rankings.values():
             entry = ranking.offers.pop(name, None)
             if entry is not None:
                 ranking.order.discard(entry[0])
             ranking.changed[name] = None
 
-    def _ranking(self, state: State, demand: D) -> _Ranking:
+    def _refresh_ranking(self, state: State, demand: D) -> _OfferRanking:
         """Return the node ranking for a demand, after re-evaluating the nodes that have changed."""
         # Reinsert the ranking to keep the dictionary in least-recently-used order.
-        ranking = self._rankings.pop(demand, None) or _Ranking(changed=dict.fromkeys(self._peers))
+        ranking = self._rankings.pop(demand, None) or _OfferRanking(changed=dict.fromkeys(self._peers))
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
             del self._rankings[next(iter(self._rankings))]
@@ -209,7 +209,7 @@ class OfferCache(Generic[D]):
                 ranking.order.add(rank)
         return ranking
 
-    def _local(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
+    def _count_local_inputs(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
         """Count how many of the given input artifacts each node stores."""
         counts = self._holders.get(inputs)
         if counts is None:
@@ -220,22 +220,22 @@ class OfferCache(Generic[D]):
 
 
 def work_offer_function(
-    max_jobs: Callable[[str], int], suitable: Callable[[int], GpuRange | None]
-) -> OfferFunction[Demand]:
+    max_jobs: Callable[[str], int], suitable: Callable[[int], GpuPowerRange | None]
+) -> OfferFunction[NodeRequirements]:
     """Return a function that computes a node's offer for work that has no reservation.
 
     `most` returns the maximum number of jobs for a GPU name. `suitable` returns the preferred GPUs for a board size.
     """
 
-    def look(state: State, demand: Demand, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
+    def look(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
         # The work type matters only for jobs that need whole GPUs.
         if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.lacked) is not None:
             return None
-        loaded = is_loaded(peer)
+        loaded = is_overloaded(peer)
         if not needs.gpus:
             return NodeOffer((), (), (loaded, bool(peer.facts.gpus), 0))
-        power = gpu_powers(peer)
+        power = node_gpu_ratings(peer)
         sharers = Counter(uuid for job in jobs for uuid in job.gpus)
         free = placeable_gpus(peer, demand.work_type, needs, jobs, state.limits)
         if demand.measured:
@@ -244,7 +244,7 @@ def work_offer_function(
         if len(free) < needs.gpus:
             return None
         gpu_range = suitable(demand.size)
-        mismatch = {uuid: gpu_range.misses(power[uuid]) if gpu_range else 0 for uuid in free}
+        mismatch = {uuid: gpu_range.distance_outside(power[uuid]) if gpu_range else 0 for uuid in free}
         gpus = tuple(sorted(free, key=lambda uuid: (sharers[uuid], mismatch[uuid], -power[uuid]))[: needs.gpus])
         shared, total_mismatch, strength = (sum(by_gpu[uuid] for uuid in gpus) for by_gpu in (sharers, mismatch, power))
         return NodeOffer(gpus, (), (shared, loaded, total_mismatch, -strength), suits=not total_mismatch)
@@ -267,7 +267,7 @@ def placeholder_job(state: State, item: Work, peer: str, gpus: tuple[str, ...]) 
         granted_at_ms=state.now_ms,
         lease_ms=1,
         renewed_at_ms=0,
-        needs=state.needs_of(item.spec),
+        needs=state.resource_needs(item.spec),
         timeout_ms=1,
         gpus=gpus,
     )

@@ -26,14 +26,19 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from executors.jobs.templates import seed_for_work
-from ringrift_cluster.scheduler.critical_path import Awaited, awaited
+from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
 from ringrift_cluster.scheduler.node_cache import node_cache_for
-from ringrift_cluster.scheduler.node_selection import Allocation, Demand, demand_of, placeholder_job
+from ringrift_cluster.scheduler.node_selection import (
+    Allocation,
+    NodeRequirements,
+    build_node_requirements,
+    placeholder_job,
+)
 from ringrift_cluster.scheduler.queue_order import QueueHeads
-from ringrift_cluster.scheduler.training_placement import ReservationDemand, outsizes, reserve_training
+from ringrift_cluster.scheduler.training_placement import ReservationDemand, needs_more_resources, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.work import PlaceWork
-from statemachine.indexes.work import WorkClass
+from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -60,10 +65,10 @@ def place_work(state: State) -> list[Command]:
     This runs on the consensus thread, so its cost must not grow with the queue length. It examines a bounded prefix of
     each queue, tries each unsatisfiable demand once, and re-evaluates only the nodes that have changed.
     """
-    return plan_pass(state).commands
+    return plan_scheduling_pass(state).commands
 
 
-def plan_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
+def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
     """Compute one scheduling pass without applying it. The caller must check that the cluster is not paused.
 
     `everywhere` removes the limit on the number of nodes that are re-evaluated, which is slow in a large cluster.
@@ -71,7 +76,10 @@ def plan_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
     plan = SchedulingPass(state, everywhere=everywhere)
     groups = list(state.index.groups())
     scan_limits = split_budget([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
-    queues = [_QueueScan(plan, *group, limit).in_order() for group, limit in zip(groups, scan_limits, strict=True)]
+    queues = [
+        _QueueScan(plan, *group, limit).items_in_placement_order()
+        for group, limit in zip(groups, scan_limits, strict=True)
+    ]
     heads = QueueHeads(plan.balance)
 
     def advance(queue_index: int) -> None:
@@ -84,7 +92,7 @@ def plan_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
         advance(queue_index)
     while len(plan.commands) < MAX_PLACEMENTS and (candidate := _next_candidate(plan, heads)) is not None:
         queue_index, item, allocation = candidate
-        if allocation is not None and plan.reserve_before(item):
+        if allocation is not None and plan.reserve_for_blocked_items(item):
             allocation = plan.best_allocation(item)
         if allocation is not None:
             plan.balance.add(plan.give(item, allocation))
@@ -94,7 +102,7 @@ def plan_pass(state: State, *, everywhere: bool = False) -> SchedulingPass:
     return plan
 
 
-class _Candidate(NamedTuple):
+class _PlacementCandidate(NamedTuple):
     """The item at the head of a queue and its best allocation, which is None if the item cannot be placed now."""
 
     number: int
@@ -102,18 +110,22 @@ class _Candidate(NamedTuple):
     room: Allocation | None
 
 
-def _next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _Candidate | None:
+def _next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCandidate | None:
     """Remove and return the next item to place, or None if the pass is finished.
 
     If the free GPU is a poor match for the board size of the most urgent item, prefer an equally urgent item that the
     GPU suits.
     """
 
-    def take() -> _Candidate | None:
+    def take() -> _PlacementCandidate | None:
         head = heads.take()
-        return _Candidate(*head, plan.best_allocation(head[1]) if plan.is_runnable(head[1]) else None) if head else None
+        return (
+            _PlacementCandidate(*head, plan.best_allocation(head[1]) if plan.is_runnable(head[1]) else None)
+            if head
+            else None
+        )
 
-    deferred: list[_Candidate] = []
+    deferred: list[_PlacementCandidate] = []
     candidate = take()
     while candidate is not None and plan.should_defer(candidate.row, candidate.room):
         deferred.append(candidate)
@@ -145,13 +157,13 @@ class SchedulingPass:
         self._attempts = 0
         self._live = Counter({(kind, config): group.live for kind, config, group in state.index.groups()})
         #: The demands that no node can currently satisfy.
-        self.unmet: set[Demand] = set()
+        self.unmet: set[NodeRequirements] = set()
         # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
         # pass.
         self.is_aging_pass = seed_for_work(str(state.cluster.fence)) % AGING_PERIOD == 0
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         self.is_large_aging_period = state.now_ms // STARVATION_THRESHOLD_MS % AGING_PERIOD == AGING_PERIOD - 1
-        self.unserved = cache(partial(availability.is_unavailable, state))
+        self.unserved = cache(partial(availability.is_artifact_unavailable, state))
         reservations = reserve_training(state, nodes.for_reservations, self.balance)
         self.reserved_training = {training.work for training, _ in reservations}
         for training, allocation in reservations:
@@ -160,19 +172,19 @@ class SchedulingPass:
 
     def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
-        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._running) is None
+        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._live_job_count) is None
 
     def needs_gpu(self, item: Work) -> bool:
-        return self.state.needs_of(item.spec).gpus > 0
+        return self.state.resource_needs(item.spec).gpus > 0
 
     def should_defer(self, item: Work, allocation: Allocation | None) -> bool:
         """Return whether a work item should leave its GPU to an item with a better-matching board size.
 
         An item accepts any GPU if it is on the critical path, or if no job of its work type and config is running.
         """
-        if allocation is None or allocation.suits or not self._running(item.spec.work_type, item.spec.config):
+        if allocation is None or allocation.suits or not self._live_job_count(item.spec.work_type, item.spec.config):
             return False
-        return self.balance.place(item).first >= Awaited.TRAINING
+        return self.balance.place(item).first >= BlockedResult.TRAINING
 
     def may_overtake(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
@@ -180,16 +192,18 @@ class SchedulingPass:
         over_share = self.balance.configs[True, kind].is_over(item.spec.config)
         return kind == other.spec.work_type and place(item) == place(other) and not over_share
 
-    def _running(self, work_type: str, config: str) -> int:
+    def _live_job_count(self, work_type: str, config: str) -> int:
         return self._live[work_type, config]
 
-    def best_allocation(self, item: Work, unmet: set[Demand] | None = None) -> Allocation | None:
+    def best_allocation(self, item: Work, unmet: set[NodeRequirements] | None = None) -> Allocation | None:
         """Return the best allocation for a work item.
 
         If there is none, add the item's demand to `unmet`, which defaults to `self.unmet`.
         """
         spec, unmet = item.spec, self.unmet if unmet is None else unmet
-        demand = demand_of(self.state, spec.work_type, spec.config, self.state.needs_of(spec), spec.template)
+        demand = build_node_requirements(
+            self.state, spec.work_type, spec.config, self.state.resource_needs(spec), spec.template
+        )
         allocation = self._offers.best(self.state, demand, item) if demand not in unmet else None
         if allocation is None:
             unmet.add(demand)
@@ -200,14 +214,14 @@ class SchedulingPass:
         if len(self._blocked) < MAX_BLOCKED:
             self._blocked.append(item)
 
-    def reserve_before(self, small: Work) -> bool:
+    def reserve_for_blocked_items(self, small: Work) -> bool:
         """Reserve resources for the blocked items that a smaller item would overtake. Return whether any were reserved.
 
         Reserving this late costs nothing while the cluster is full or all items have the same size.
         """
         assigned_count, blocked, self._blocked = len(self.given), self._blocked, []
         for item in blocked:
-            if outsizes(self.state, item, small):
+            if needs_more_resources(self.state, item, small):
                 self._reserve(item)
             else:
                 self._blocked.append(item)
@@ -226,7 +240,9 @@ class SchedulingPass:
         for node in dict.fromkeys(allocation.peer.peer for allocation in self.given.values()):
             self._reservable.plan(node, self._offers.jobs(node))
         lacked = programs_missing_on_nodes(state, spec.template, spec.config)
-        demand = ReservationDemand(spec.work_type, state.needs_of(spec), waits=True, lacked=lacked, preempts=False)
+        demand = ReservationDemand(
+            spec.work_type, state.resource_needs(spec), waits=True, lacked=lacked, preempts=False
+        )
         if (allocation := self._reservable.best(state, demand, item)) is not None:
             self.give(item, allocation)
 
@@ -248,38 +264,44 @@ class SchedulingPass:
 class _QueueScan:
     """A scan of a bounded number of pending work items in one (work type, config) queue."""
 
-    def __init__(self, plan: SchedulingPass, work_type: str, config: str, group: WorkClass, limit: int) -> None:
+    def __init__(self, plan: SchedulingPass, work_type: str, config: str, group: WorkGroup, limit: int) -> None:
         self._pass = plan
         self._queue = group.queue
         self._most = limit
         state = plan.state
         #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
         self._demands = {
-            request: demand_of(state, work_type, config, request[1] or state.needs_of_template(request[0]), request[0])
+            request: build_node_requirements(
+                state, work_type, config, request[1] or state.needs_of_template(request[0]), request[0]
+            )
             for request in islice(group.asks, limit)
             if request[0]
         }
         self._all_known = len(group.asks) <= limit
 
-    def in_order(self) -> Iterator[Work]:
+    def items_in_placement_order(self) -> Iterator[Work]:
         """Return the runnable items in the order in which they should be placed."""
-        items, state = self._runnable(islice(self._queue, self._most)), self._pass.state
+        items, state = self._runnable_items(islice(self._queue, self._most)), self._pass.state
         large_first = self._pass.is_large_aging_period and len(self._demands) > 1
         if not (self._pass.is_aging_pass or large_first) or (head := next(items, None)) is None:
             return items
         # Aging never moves an item ahead of one that blocks a gating decision or the next model.
-        if awaited(state, head) <= Awaited.MODEL:
+        if result_blocked_by(state, head) <= BlockedResult.MODEL:
             return chain((head,), items)
         # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
-        unmet: set[Demand] = set()
-        aged_item = next((item for item in self._aged() if outsizes(state, item, head)), None) if large_first else None
+        unmet: set[NodeRequirements] = set()
+        aged_item = (
+            next((item for item in self._starving_items() if needs_more_resources(state, item, head)), None)
+            if large_first
+            else None
+        )
         if aged_item is None and self._pass.is_aging_pass:
             aged_item = next(
-                (item for item in self._aged() if self._pass.best_allocation(item, unmet) is not None), None
+                (item for item in self._starving_items() if self._pass.best_allocation(item, unmet) is not None), None
             )
             if (
                 aged_item is not None
-                and outsizes(state, head, aged_item)
+                and needs_more_resources(state, head, aged_item)
                 and self._pass.best_allocation(head, unmet) is None
             ):
                 aged_item = None
@@ -288,16 +310,16 @@ class _QueueScan:
         boosted = replace(aged_item, spec=replace(aged_item.spec, priority=head.spec.priority))
         return chain((boosted, head), (item for item in items if item is not aged_item))
 
-    def _aged(self) -> Iterator[Work]:
+    def _starving_items(self) -> Iterator[Work]:
         """Yield the runnable items that have waited long enough to be starving, oldest first."""
         state = self._pass.state
         # Scan from the end of the queue, where the items with the lowest priority are.
         keys = islice(reversed(self._queue), self._most)
         # Filter by age first, because that check is cheapest and few items are old.
         starving = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= STARVATION_THRESHOLD_MS]
-        return self._runnable(sorted(starving, key=itemgetter(1)))
+        return self._runnable_items(sorted(starving, key=itemgetter(1)))
 
-    def _runnable(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
+    def _runnable_items(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
         plan, state = self._pass, self._pass.state
         for _, _, name in keys:
             if self._all_known and plan.unmet.issuperset(self._demands.values()):

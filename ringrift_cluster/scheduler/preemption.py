@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.scheduler.node_cache import node_cache_for
-from ringrift_cluster.scheduler.training_placement import overdue, reserve_training
+from ringrift_cluster.scheduler.training_placement import is_training_overdue, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Desired
@@ -14,7 +14,7 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 def preempt_selfplay(state: State) -> list[Command]:
     """Stop the self-play jobs that occupy the resources reserved for each overdue training job."""
     queues = (group.queue for work_type, _, group in state.index.groups() if work_type in WHOLE_GPU_TYPES)
-    if not any(overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
+    if not any(is_training_overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
         return []
     nodes = node_cache_for(state)
     nodes.refresh(state)
@@ -22,7 +22,7 @@ def preempt_selfplay(state: State) -> list[Command]:
     return [
         StopJob(job=job.job, fence=job.fence, reason=f"preempted by {item.work}, which has waited too long"[:256])
         for item, allocation in reserve_training(state, nodes.for_reservations, balance)
-        if overdue(state, item)
+        if is_training_overdue(state, item)
         for job in allocation.jobs
         if job.desired is Desired.RUN
     ]

@@ -9,18 +9,18 @@ from __future__ import annotations
 import math
 from heapq import heapify, heappop, heappush
 
-from ringrift_cluster.scheduler.critical_path import Awaited, gating_work_expected
-from ringrift_cluster.scheduler.fair_share import Balance, ShareTracker, Urgency
+from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
+from ringrift_cluster.scheduler.fair_share import FairShareBalance, ShareTracker, UrgencyKey
 from statemachine.schema.work import Work
 
 #: A sort key: critical path rank, over share, negated priority, blocked result, weighted usage, age and queue index.
-_Rank = tuple[Awaited, bool, int, Awaited, float, int, int]
+_Rank = tuple[BlockedResult, bool, int, BlockedResult, float, int, int]
 
 
 class QueueHeads:
     """The work item at the head of each queue, by queue index."""
 
-    def __init__(self, balance: Balance) -> None:
+    def __init__(self, balance: FairShareBalance) -> None:
         self._balance = balance
         self._lines: dict[tuple[bool, str], _WorkTypeHeads] = {}
         #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
@@ -43,7 +43,7 @@ class QueueHeads:
                 urgency = self._balance.urgency(heads.first(), on_gpu=on_gpu)
                 if best is None or urgency < best[0]:
                     best = urgency, heads
-        if best is None or (self._hold_for_gating and best[0][0] >= Awaited.TRAINING):
+        if best is None or (self._hold_for_gating and best[0][0] >= BlockedResult.TRAINING):
             return None
         return best[1].take()
 
@@ -53,7 +53,7 @@ class _WorkTypeHeads:
 
     def __init__(self, claims: ShareTracker) -> None:
         self.rows: dict[int, Work] = {}
-        self._places: dict[int, Urgency] = {}
+        self._places: dict[int, UrgencyKey] = {}
         self._claims = claims
         #: A min-heap of the ranks of the queue heads.
         self._ranks: list[_Rank] = []
@@ -62,15 +62,15 @@ class _WorkTypeHeads:
         self._parts = claims.parts
         self._until = math.inf
 
-    def add(self, queue_index: int, item: Work, urgency: Urgency) -> None:
+    def add(self, queue_index: int, item: Work, urgency: UrgencyKey) -> None:
         self.rows[queue_index], self._places[queue_index] = item, urgency
-        heappush(self._ranks, self._rank(queue_index))
+        heappush(self._ranks, self._queue_sort_key(queue_index))
 
     def first(self) -> Work:
         claims = self._claims
         if claims.parts != self._parts or claims.level >= self._until:
             self._parts, self._until = claims.parts, math.inf
-            self._ranks = [self._rank(queue_index) for queue_index in self.rows]
+            self._ranks = [self._queue_sort_key(queue_index) for queue_index in self.rows]
             heapify(self._ranks)
         return self.rows[self._ranks[0][-1]]
 
@@ -78,7 +78,7 @@ class _WorkTypeHeads:
         queue_index = heappop(self._ranks)[-1]
         return queue_index, self.rows.pop(queue_index)
 
-    def _rank(self, queue_index: int) -> _Rank:
+    def _queue_sort_key(self, queue_index: int) -> _Rank:
         item, urgency, claims = self.rows[queue_index], self._places[queue_index], self._claims
         config = item.spec.config
         over_share = claims.is_over(config)
@@ -89,7 +89,7 @@ class _WorkTypeHeads:
             over_share,
             urgency.priority,
             urgency.waits,
-            claims.weighted(config),
+            claims.weighted_usage(config),
             item.seq,
             queue_index,
         )

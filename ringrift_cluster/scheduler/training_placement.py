@@ -16,9 +16,9 @@ from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.critical_path import Awaited, awaited
-from ringrift_cluster.scheduler.fair_share import Balance
-from ringrift_cluster.scheduler.gpu_performance import gpu_powers
+from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
+from ringrift_cluster.scheduler.fair_share import FairShareBalance
+from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, placeholder_job
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
@@ -55,11 +55,11 @@ class ReservationDemand(NamedTuple):
 
 
 def reserve_training(
-    state: State, offers: OfferCache[ReservationDemand], balance: Balance
+    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
     """Return the first runnable training item of each config with its allocation, within the fair share of training."""
     reservations: list[tuple[Work, Allocation]] = []
-    unserved = cache(partial(availability.is_unavailable, state))
+    unserved = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, _, group in state.index.groups():
         if work_type not in WHOLE_GPU_TYPES:
@@ -68,17 +68,20 @@ def reserve_training(
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
             needs, missing_programs = (
-                state.needs_of(item.spec),
+                state.resource_needs(item.spec),
                 programs_missing_on_nodes(state, item.spec.template, item.spec.config),
             )
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
-            if balance.is_over(work_type, on_gpu=needs.gpus > 0) and awaited(state, item) is not Awaited.MODEL:
+            if (
+                balance.is_over(work_type, on_gpu=needs.gpus > 0)
+                and result_blocked_by(state, item) is not BlockedResult.MODEL
+            ):
                 continue
             if item_obstacle(item, state.now_ms, state.work.get, state.index.live) or input_obstacle(item, unserved):
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
-            waits = not overdue(state, item) and state.timing.yield_after_ms > 0
+            waits = not is_training_overdue(state, item) and state.timing.yield_after_ms > 0
             allocation = offers.best(state, ReservationDemand(work_type, needs, waits, missing_programs), item)
             if allocation is None:
                 unmet.add((needs, missing_programs))
@@ -93,16 +96,16 @@ def reserve_training(
     return reservations
 
 
-def overdue(state: State, item: Work) -> bool:
+def is_training_overdue(state: State, item: Work) -> bool:
     """Return whether a training item has waited longer than `timing.yield_after_ms`. A setting of 0 disables this."""
     max_wait_ms = state.timing.yield_after_ms
     since = max(item.created_at_ms, item.ready_at_ms)
     return bool(max_wait_ms) and item.spec.work_type in WHOLE_GPU_TYPES and state.now_ms - since >= max_wait_ms
 
 
-def outsizes(state: State, large: Work, small: Work) -> bool:
+def needs_more_resources(state: State, large: Work, small: Work) -> bool:
     """Return whether `large` needs more of a shared resource than `small` does, and so could starve behind it."""
-    a, b = state.needs_of(large.spec), state.needs_of(small.spec)
+    a, b = state.resource_needs(large.spec), state.resource_needs(small.spec)
     if 0 < b.ram_bytes < a.ram_bytes or 0 < b.disk_bytes < a.disk_bytes:
         return True
     if not a.gpus or not b.gpus:
@@ -123,11 +126,11 @@ def reservation_offer(
     if placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.lacked) is not None:
         return None
     free = placeable_gpus(peer, demand.work_type, demand.needs, remaining, state.limits) if demand.needs.gpus else []
-    offer = _preempting_offer if demand.preempts else _waiting_offer
+    offer = _preempting_offer if demand.preempts else _offer_after_jobs_finish
     return offer(state, demand, peer, node_jobs, displaceable, free)
 
 
-def _waiting_offer(
+def _offer_after_jobs_finish(
     state: State,
     demand: ReservationDemand,
     peer: Peer,
@@ -166,14 +169,14 @@ def _waiting_offer(
     awaited_jobs = {job.job: job for uuid in gpus for job in on_gpu[uuid]}
     while obstacle := placement_obstacle(peer, work_type, needs, without([*awaited_jobs.values()]), limits):
         remaining = [job for job in displaceable if job.job not in awaited_jobs]
-        job = next((job for job in remaining if _uses(job, obstacle.code)), remaining[0])
+        job = next((job for job in remaining if _job_uses_resource(job, obstacle.code)), remaining[0])
         awaited_jobs[job.job] = job
     jobs = tuple(awaited_jobs.values())
-    power = gpu_powers(peer)
+    power = node_gpu_ratings(peer)
     return NodeOffer(gpus, jobs, (*cost(jobs), -sum(power[uuid] for uuid in gpus))) if jobs else None
 
 
-def _uses(job: Job, resource: str) -> bool:
+def _job_uses_resource(job: Job, resource: str) -> bool:
     """Return whether a job uses a resource, which is identified by the code of a placement obstacle."""
     needs = job.needs
     amounts = {"slots": 0 if needs.gpus else needs.cpu_slots, "ram": needs.ram_bytes, "disk": needs.disk_bytes}
@@ -190,7 +193,7 @@ def _preempting_offer(
 ) -> NodeOffer | None:
     """Choose the strongest of the `free` GPUs for a training job, and the self-play jobs that must finish first."""
     work_type, needs, waits, limits = demand.work_type, demand.needs, demand.waits, state.limits
-    power = gpu_powers(peer)
+    power = node_gpu_ratings(peer)
 
     def cost(power: int, jobs: Sequence[Job]) -> tuple[int, ...]:
         """Rank by GPU power, in buckets of a factor of 2, then by the jobs that must finish, preferring older jobs.

@@ -63,7 +63,7 @@ class CertificateInfo(Struct, frozen=True):
     serial: str
 
 
-def identity(uris: Sequence[str]) -> tuple[str, bool] | None:
+def node_identity_from_uris(uris: Sequence[str]) -> tuple[str, bool] | None:
     """Return (node ID, is voter) from a certificate's URIs, or None unless they identify exactly one node."""
     identities = [
         (unquote(uri[len(prefix) :]), prefix == _VOTER)
@@ -78,16 +78,16 @@ def make_authority(name: str, now: dt.datetime, days: int) -> KeyPair:
     """Create a CA that can sign node certificates but not intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    return _pair(_authority_builder(subject, key, now, days).sign(key, hashes.SHA256()), key)
+    return _encode_key_pair(_authority_builder(subject, key, now, days).sign(key, hashes.SHA256()), key)
 
 
 def _authority_builder(
     subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: dt.datetime, days: int
 ) -> x509.CertificateBuilder:
     return (
-        _builder(subject, subject, key, now, days)
+        _certificate_builder(subject, subject, key, now, days)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(_key_usage_extension(signs_certificates=True), critical=True)
     )
 
 
@@ -100,7 +100,7 @@ def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.dat
     days = (issuer.not_valid_after_utc - now).days
     # X.509 does not restrict a name type that has no constraint, so `LOOPBACK_HOSTS` ensures that both DNS names and
     # IPs are listed.
-    allowed = [_subtree(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
+    allowed = [_name_constraint(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
     cert = (
         _authority_builder(issuer.subject, signer, now, days)
         .add_extension(x509.NameConstraints(permitted_subtrees=allowed, excluded_subtrees=None), critical=True)
@@ -115,15 +115,15 @@ def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[
 
     If any name in a certificate is not permitted, browsers reject it for all of its names (RFC 5280, 4.2.1.10).
     """
-    for extension in _load(browser_authority).extensions:
+    for extension in _load_certificate(browser_authority).extensions:
         if isinstance(extension.value, x509.NameConstraints):
-            return [host for host in hosts if _subtree(host) not in (extension.value.permitted_subtrees or ())]
+            return [host for host in hosts if _name_constraint(host) not in (extension.value.permitted_subtrees or ())]
     return []
 
 
-def _subtree(host: str) -> x509.GeneralName:
+def _name_constraint(host: str) -> x509.GeneralName:
     """Return a name constraint that permits a single IP address, or a host name and its subdomains."""
-    name = _host(host.removeprefix("*."))
+    name = _host_alt_name(host.removeprefix("*."))
     return x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
 
 
@@ -132,12 +132,15 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
     issuer, signer = load_authority(authority)
     key = ec.generate_private_key(ec.SECP256R1())
     uri = (_VOTER if voter else _NODE) + quote(node_id, safe="")
-    names = [x509.UniformResourceIdentifier(uri), *(_host(h) for h in dict.fromkeys((*hosts, *LOOPBACK_HOSTS)))]
+    names = [
+        x509.UniformResourceIdentifier(uri),
+        *(_host_alt_name(h) for h in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))),
+    ]
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id[:64])])
     cert = (
-        _builder(subject, issuer.subject, key, now, days)
+        _certificate_builder(subject, issuer.subject, key, now, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs_certificates=False), critical=True)
+        .add_extension(_key_usage_extension(signs_certificates=False), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
         )
@@ -145,12 +148,12 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
         .sign(signer, hashes.SHA256())
     )
-    return _pair(cert, key)
+    return _encode_key_pair(cert, key)
 
 
 def load_authority(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Load a CA's certificate and key. Raises CertificateError if the certificate is not a CA's or the key differs."""
-    issuer, signer = _load(pair.cert), _load_key(pair.key)
+    issuer, signer = _load_certificate(pair.cert), _load_key(pair.key)
     if not _is_authority(issuer):
         raise CertificateError("ca.crt is not a CA certificate; restore the original CA certificate")
     if signer.public_key() != issuer.public_key():
@@ -164,7 +167,7 @@ def _is_authority(cert: x509.Certificate) -> bool:
 
 def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
     """Parse the first certificate in PEM data. Raises CertificateError."""
-    certificate = _load(cert)
+    certificate = _load_certificate(cert)
     names: list[str] = []
     uris: list[str] = []
     for extension in certificate.extensions:
@@ -172,7 +175,7 @@ def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
             uris = extension.value.get_values_for_type(x509.UniformResourceIdentifier)
             names += extension.value.get_values_for_type(x509.DNSName)
             names += map(str, extension.value.get_values_for_type(x509.IPAddress))
-    node = identity(uris)
+    node = node_identity_from_uris(uris)
     return CertificateInfo(
         subject=certificate.subject.rfc4514_string(),
         issuer=certificate.issuer.rfc4514_string(),
@@ -193,7 +196,7 @@ def certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) -> st
 
     The certificate must be signed by a trusted CA or by another certificate in the same file. Raises CertificateError.
     """
-    certificate = _load(cert)
+    certificate = _load_certificate(cert)
     if now >= certificate.not_valid_after_utc:
         return f"it expired at {certificate.not_valid_after_utc.isoformat()}"
     if now < certificate.not_valid_before_utc:
@@ -212,7 +215,7 @@ def _signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
     return True
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now: dt.datetime, days: int
 ) -> x509.CertificateBuilder:
     return (
@@ -227,7 +230,7 @@ def _builder(
     )
 
 
-def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+def _key_usage_extension(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs_certificates,
         content_commitment=False,
@@ -241,7 +244,7 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _host(host: str) -> x509.GeneralName:
+def _host_alt_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
@@ -252,35 +255,35 @@ def _host(host: str) -> x509.GeneralName:
         raise CertificateError(f"{host!r} is neither a host name nor an IP address") from error
 
 
-def format_hint(data: bytes) -> str:
+def pem_format_hint(data: bytes) -> str:
     """Return an error message suffix that explains why a certificate or key is not valid PEM, or an empty string."""
     if data.startswith(b"\x30\x82"):
         return "; the file is in binary (DER) format, so convert it to PEM with openssl"
-    if b"-----BEGIN" not in data and "-----BEGIN" in text_files.decode(data, "replace"):
+    if b"-----BEGIN" not in data and "-----BEGIN" in text_files.decode_text(data, "replace"):
         return "; the file is encoded as UTF-16, so save it as UTF-8"
     if b"\r" in data and b"\n" not in data:
         return "; the file has classic Mac (CR) line endings, so convert them to LF"
     return ""
 
 
-def _load(cert: bytes) -> x509.Certificate:
+def _load_certificate(cert: bytes) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(cert)
     except ValueError as error:
-        raise CertificateError(f"the file does not contain a PEM certificate{format_hint(cert)}") from error
+        raise CertificateError(f"the file does not contain a PEM certificate{pem_format_hint(cert)}") from error
 
 
 def _load_key(key: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         private_key = serialization.load_pem_private_key(key, password=None)
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"the file does not contain an unencrypted PEM key{format_hint(key)}") from error
+        raise CertificateError(f"the file does not contain an unencrypted PEM key{pem_format_hint(key)}") from error
     if not isinstance(private_key, ec.EllipticCurvePrivateKey):
         raise CertificateError("the CA key is not an elliptic curve key")
     return private_key
 
 
-def _pair(cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> KeyPair:
+def _encode_key_pair(cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> KeyPair:
     return KeyPair(
         cert.public_bytes(serialization.Encoding.PEM),
         key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
@@ -302,13 +305,13 @@ class RevocationReason(StrEnum):
 _FLAGS = {
     RevocationReason.UNSPECIFIED: x509.ReasonFlags.unspecified,
     RevocationReason.KEY_COMPROMISE: x509.ReasonFlags.key_compromise,
-    RevocationReason.SUPERSEDED: x509.ReasonFlags.superseded,
+    RevocationReason.SUPERSEDED: x509.ReasonFlags.superseded_snapshots,
     RevocationReason.CESSATION: x509.ReasonFlags.cessation_of_operation,
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Revocations:
+class RevocationLists:
     """The revocation lists (CRLs) in one file. `numbers` maps each CA's fingerprint to the number of its CRL."""
 
     #: The issuer (RFC 4514) and hexadecimal serial number of each revoked certificate.
@@ -326,16 +329,16 @@ class Revocations:
         parsed = x509.load_der_x509_certificate(certificate)
         return (parsed.issuer.rfc4514_string(), f"{parsed.serial_number:x}") in self.certificates
 
-    def has(self, certificate: CertificateInfo) -> bool:
+    def is_revoked(self, certificate: CertificateInfo) -> bool:
         """Return whether the certificate is revoked."""
         return (certificate.issuer, certificate.serial) in self.certificates
 
-    def is_older_than(self, before: Revocations) -> bool:
+    def is_older_than(self, before: RevocationLists) -> bool:
         """Return whether the CRL of a CA that is still trusted is missing, or older than in `before`."""
         return any(key in self.trusted and self.numbers.get(key, -1) < number for key, number in before.numbers.items())
 
 
-def read_revocations(text: bytes, authorities: bytes) -> Revocations:
+def read_revocations(text: bytes, authorities: bytes) -> RevocationLists:
     """Parse the CRLs in PEM data, ignoring those that are not signed by one of `authorities` (PEM).
 
     Raises CertificateError if the data contains no CRL or a corrupt CRL.
@@ -358,19 +361,21 @@ def read_revocations(text: bytes, authorities: bytes) -> Revocations:
         except ValueError as error:
             raise CertificateError(f"the file contains a corrupt certificate revocation list ({error})") from error
     fingerprints = frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted)
-    return Revocations(frozenset(certificates), numbers, fingerprints, foreign=not numbers)
+    return RevocationLists(frozenset(certificates), numbers, fingerprints, foreign=not numbers)
 
 
-def no_revocations(authorities: bytes) -> Revocations:
-    """Return an empty `Revocations`, for a node that has no CRL file."""
+def empty_revocations(authorities: bytes) -> RevocationLists:
+    """Return an empty `RevocationLists`, for a node that has no CRL file."""
     trusted = x509.load_pem_x509_certificates(authorities)
-    return Revocations(trusted=frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted))
+    return RevocationLists(trusted=frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted))
 
 
-def revoke(
+def revoke_certificates(
     authority: KeyPair, before: bytes | None, serials: Collection[int], reason: RevocationReason, now: dt.datetime
 ) -> bytes:
-    """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `serials`. Raises CertificateError."""
+    """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `revoked_serial_numbers`. Raises
+    CertificateError.
+    """
     issuer, signer = load_authority(authority)
     entries: dict[int, x509.RevokedCertificate] = {}
     number = 0
@@ -402,7 +407,7 @@ def revoke(
     return builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def serials(text: bytes) -> frozenset[int]:
+def revoked_serial_numbers(text: bytes) -> frozenset[int]:
     """Return the serial numbers in a CRL (PEM). Raises CertificateError."""
     try:
         return frozenset(entry.serial_number for entry in x509.load_pem_x509_crl(text))

@@ -28,8 +28,8 @@ from ringrift_cluster.security.certs import (
     CertificateError,
     CertificateInfo,
     certificate_problem,
-    format_hint,
-    identity,
+    node_identity_from_uris,
+    pem_format_hint,
     read_certificate,
 )
 from ringrift_cluster.security.trust import revocation_list_path
@@ -59,13 +59,13 @@ class TlsFiles:
 class _SharedRevocations:
     """A mutable reference to the current revocations, shared by all TLS contexts of a node."""
 
-    revocations: certs.Revocations
+    revocations: certs.RevocationLists
 
 
 class _RevocationCheck:
     """A mixin for SSLObject and SSLSocket that fails the connection if the remote certificate is revoked."""
 
-    _seen: certs.Revocations | None = None
+    _seen: certs.RevocationLists | None = None
 
     def do_handshake(self, *args: Any) -> None:
         super().do_handshake(*args)  # type: ignore[misc]
@@ -82,7 +82,7 @@ class _RevocationCheck:
 
     def _is_revoked(self) -> bool:
         """Return whether the remote certificate is revoked. The result is cached until the revocations change."""
-        revocations: certs.Revocations = self.context.current.revocations  # type: ignore[attr-defined]
+        revocations: certs.RevocationLists = self.context.current.revocations  # type: ignore[attr-defined]
         if revocations is self._seen:
             return False
         peer_certificate = self.getpeercert(True)  # type: ignore[attr-defined]
@@ -113,13 +113,13 @@ class _CheckedSSLSocket(_RevocationCheck, ssl.SSLSocket):
         return super().send(*args)
 
 
-class _Context(ssl.SSLContext):
+class _RevocationCheckingContext(ssl.SSLContext):
     sslobject_class = _CheckedSSLObject
     sslsocket_class = _CheckedSSLSocket
     current: _SharedRevocations
 
     @classmethod
-    def made(cls, protocol: int, current: _SharedRevocations) -> _Context:
+    def made(cls, protocol: int, current: _SharedRevocations) -> _RevocationCheckingContext:
         context = cls(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.current = current
@@ -130,21 +130,21 @@ def peer_identity(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool
     """Return (node ID, is voter) from the remote certificate of a connection, or None."""
     certificate = peer.getpeercert() if peer is not None else None
     names = certificate.get("subjectAltName", ()) if certificate else ()
-    return identity([str(name[1]) for name in names if name[0] == "URI"])
+    return node_identity_from_uris([str(name[1]) for name in names if name[0] == "URI"])
 
 
 def client_context(ca: Path) -> ssl.SSLContext:
     """Create a TLS context for HTTP clients of the cluster. The revocation list is read once. Raises TlsError."""
-    return _client(ca, _SharedRevocations(_read_revocations(ca)))
+    return _make_client_context(ca, _SharedRevocations(_read_revocations(ca)))
 
 
-class ReloadedContext(ssl.SSLContext):
+class ReloadableContext(ssl.SSLContext):
     """Delegates each new connection to a replaceable context. Updating a context in place would keep its old CAs."""
 
     now: ssl.SSLContext
 
     @classmethod
-    def over(cls, now: ssl.SSLContext) -> ReloadedContext:
+    def over(cls, now: ssl.SSLContext) -> ReloadableContext:
         wrapper = cls(now.protocol)
         wrapper.now = now
         return wrapper
@@ -156,30 +156,30 @@ class ReloadedContext(ssl.SSLContext):
         return self.now.wrap_socket(*args, **kwargs)
 
 
-class Tls:
+class NodeTlsContexts:
     """A node's TLS contexts and the files from which they are loaded."""
 
     def __init__(self, files: TlsFiles) -> None:
         """Load the TLS files. Raises TlsError."""
         self.files = files
         self._current = _SharedRevocations(_read_revocations(files.ca))
-        self.http_client = ReloadedContext.over(_client(files.ca, self._current))
-        self.http_server: ReloadedContext | None = None
+        self.http_client = ReloadableContext.over(_make_client_context(files.ca, self._current))
+        self.http_server: ReloadableContext | None = None
         self.facts: CertificateInfo | None = None
         self._links: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
-        self._seen = self._signature()
+        self._seen = self._file_stat_signature()
         self._refused = self._seen
         #: The current problem with the TLS files, or empty.
         self._problem = ""
         if files.cert is not None:
-            self._links = self._make_links()
+            self._links = self._make_raft_contexts()
             self.facts = self._read_certificate_info()
-            self.http_server = ReloadedContext.over(self._make_server())
+            self.http_server = ReloadableContext.over(self._make_server_context())
             self._warn_if_expiring()
         self._problem = self._revocation_problem()
 
     @property
-    def complaint(self) -> str:
+    def warning_message(self) -> str:
         """A message about a problem with the TLS files or an upcoming certificate expiry, or an empty string."""
         if self._problem or self.facts is None:
             return self._problem
@@ -187,12 +187,12 @@ class Tls:
 
     # The consensus thread uses the next two contexts, so they are replaced together atomically.
 
-    def link_server(self) -> ssl.SSLContext:
+    def raft_server_context(self) -> ssl.SSLContext:
         """Return the context for incoming connections from other voters."""
         assert self._links is not None
         return self._links[0]
 
-    def link_client(self) -> ssl.SSLContext:
+    def raft_client_context(self) -> ssl.SSLContext:
         """Return the context for outgoing connections to other voters."""
         assert self._links is not None
         return self._links[1]
@@ -209,20 +209,24 @@ class Tls:
         """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(RELOAD_INTERVAL_S)
-            if await asyncio.to_thread(self._signature) != self._seen:
+            if await asyncio.to_thread(self._file_stat_signature) != self._seen:
                 self.refresh()
 
     def refresh(self) -> None:
         """Reload the files, or keep the current contexts if the files are invalid. Call this on the HTTP event loop."""
-        signature = self._signature()
+        signature = self._file_stat_signature()
         try:
             # Build all contexts before replacing any, so that no context has a mismatched certificate and key.
             revocations = _read_revocations(self.files.ca)
             if revocations.is_older_than(self._current.revocations):
                 raise TlsError(f"{revocation_list_path(self.files.ca)} is missing or older than the list in use")
-            client = _client(self.files.ca, self._current)
+            client = _make_client_context(self.files.ca, self._current)
             if self.files.cert is not None:
-                links, certificate, server = self._make_links(), self._read_certificate_info(), self._make_server()
+                links, certificate, server = (
+                    self._make_raft_contexts(),
+                    self._read_certificate_info(),
+                    self._make_server_context(),
+                )
             else:
                 links, certificate, server = None, None, None
         except TlsError as error:
@@ -241,7 +245,7 @@ class Tls:
         log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
         self._warn_if_expiring()
 
-    def _signature(self) -> tuple[tuple[int, int, int], ...]:
+    def _file_stat_signature(self) -> tuple[tuple[int, int, int], ...]:
         file_stats = []
         for path in (self.files.ca, self.files.cert, self.files.key, revocation_list_path(self.files.ca)):
             try:
@@ -251,9 +255,9 @@ class Tls:
             file_stats.append((stat.st_ino, stat.st_size, stat.st_mtime_ns) if stat else (0, 0, 0))
         return tuple(file_stats)
 
-    def _make_links(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        server = _Context.made(ssl.PROTOCOL_TLS_SERVER, self._current)
-        client = _Context.made(ssl.PROTOCOL_TLS_CLIENT, self._current)
+    def _make_raft_contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        server = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_SERVER, self._current)
+        client = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_CLIENT, self._current)
         # Voters are identified by the URI in the certificate (see `peer_identity`), not by host name.
         client.check_hostname = False
         for context in (server, client):
@@ -262,8 +266,8 @@ class Tls:
             self._load(context)
         return server, client
 
-    def _make_server(self) -> ssl.SSLContext:
-        context = _Context.made(ssl.PROTOCOL_TLS_SERVER, self._current)
+    def _make_server_context(self) -> ssl.SSLContext:
+        context = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_SERVER, self._current)
         self._load(context)
         return context
 
@@ -274,7 +278,7 @@ class Tls:
             context.load_cert_chain(cert, key)
         except ssl.SSLError as error:
             for path in (cert, key):
-                if path is not None and (hint := format_hint(path.read_bytes())):
+                if path is not None and (hint := pem_format_hint(path.read_bytes())):
                     raise TlsError(f"{path} is not a valid PEM file{hint}") from error
             raise TlsError(
                 f"{cert} and {key} are not a matching certificate and key ({error.reason or error})"
@@ -313,7 +317,7 @@ class Tls:
         cert = self.files.cert
         if self._current.revocations.foreign:
             return _untrusted_crl_message(self.files.ca)
-        if self.facts is None or not self._current.revocations.has(self.facts):
+        if self.facts is None or not self._current.revocations.is_revoked(self.facts):
             return ""
         return f"the certificate {cert} is revoked, so other nodes reject it; renew it (ringrift-node certs renew)"
 
@@ -344,13 +348,13 @@ def _untrusted_crl_message(ca: Path) -> str:
     )
 
 
-def _client(ca: Path, current: _SharedRevocations) -> ssl.SSLContext:
-    context = _Context.made(ssl.PROTOCOL_TLS_CLIENT, current)
+def _make_client_context(ca: Path, current: _SharedRevocations) -> ssl.SSLContext:
+    context = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_CLIENT, current)
     _load_ca(context, ca)
     return context
 
 
-def _read_revocations(ca: Path) -> certs.Revocations:
+def _read_revocations(ca: Path) -> certs.RevocationLists:
     """Read the revocation list next to `ca`. If the file does not exist, nothing is revoked. Raises TlsError."""
     path = revocation_list_path(ca)
     try:
@@ -358,7 +362,7 @@ def _read_revocations(ca: Path) -> certs.Revocations:
         try:
             text = path.read_bytes()
         except FileNotFoundError:
-            return certs.no_revocations(authorities)
+            return certs.empty_revocations(authorities)
         revocations = certs.read_revocations(text, authorities)
         if revocations.foreign:
             log.warning("event=tls_list_foreign detail=%s", _untrusted_crl_message(ca))
@@ -373,7 +377,7 @@ def _read_revocations(ca: Path) -> certs.Revocations:
 
 
 def _missing_ca_error(ca: Path) -> TlsError:
-    return TlsError(f"{ca} does not contain a PEM CA certificate{format_hint(ca.read_bytes())}")
+    return TlsError(f"{ca} does not contain a PEM CA certificate{pem_format_hint(ca.read_bytes())}")
 
 
 def _load_ca(context: ssl.SSLContext, ca: Path) -> None:

@@ -12,7 +12,7 @@ def revocation_list_path(ca: Path) -> Path:
     return ca.with_suffix(".crl")
 
 
-def simple_context(ca: Path) -> ssl.SSLContext | None:
+def ca_only_client_context(ca: Path) -> ssl.SSLContext | None:
     """Return a client context that trusts `ca`, or None if the caller must use `tls.client_context` instead.
 
     The full implementation is needed if a revocation list exists, or to report why `ca` cannot be loaded.

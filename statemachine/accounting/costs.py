@@ -36,7 +36,7 @@ def job_cost(state: State, job: Job, since_ms: int = 0) -> Cost:
     if job.actual is Actual.LOST:
         return Cost()
     ran_ms = (job.finished_at_ms or state.now_ms) - max(job.granted_at_ms, since_ms)
-    machine_ms = usage.cost_ms(job, job.granted_at_ms + max(ran_ms, 0))
+    machine_ms = usage.job_machine_ms(job, job.granted_at_ms + max(ran_ms, 0))
     cents, peer = hourly_price(state, job.peer), state.peers.get(job.peer)
     if cents is None or peer is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)
@@ -46,7 +46,7 @@ def job_cost(state: State, job: Job, since_ms: int = 0) -> Cost:
     return Cost(machine_ms, cents * machine_ms * min(job.needs.cpu_slots, slots) // slots)
 
 
-def total(costs: Iterable[Cost]) -> Cost:
+def sum_costs(costs: Iterable[Cost]) -> Cost:
     machine_ms = cent_ms = unpriced_ms = 0
     for cost in costs:
         machine_ms += cost.machine_ms

@@ -20,7 +20,7 @@ from statemachine.commands.work import AddWork
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
-from statemachine.state import State, TableWrites, Txn
+from statemachine.state import State, TransactionTable, Txn
 from statemachine.types import Params
 
 #: The feature level from which speeds are recorded.
@@ -52,7 +52,7 @@ def with_job_params(work: Work, job: Job) -> Work:
     return work if params is work.spec.params else replace(work, spec=replace(work.spec, params=params))
 
 
-def sharers(txn: Txn, peer: str, gpus: tuple[str, ...], job: str = "") -> int:
+def count_jobs_sharing_gpus(txn: Txn, peer: str, gpus: tuple[str, ...], job: str = "") -> int:
     """Count the jobs that use these GPUs on a node, including `job`. Return 1 for a job without a GPU."""
     if not gpus or txn.cluster.feature_level < LEVEL:
         return 1
@@ -68,12 +68,12 @@ def job_device(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> st
     return next((gpu.name for gpu in node.facts.gpus if gpu.uuid == gpus[0]), "gpu") if node and gpus else "cpu"
 
 
-def median(row: Speed | None) -> int:
+def median_games_per_hour(row: Speed | None) -> int:
     """Return the median speed in games per hour, or 0 if no speed has been measured."""
     return median_high(row.games_per_hour) if row else 0
 
 
-def games_for(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
+def choose_game_count(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
     """Return the number of games for a job that is about to be assigned, or UNSET if the item specifies the number."""
     if spec.params.get("games") != AUTO or txn.cluster.feature_level < LEVEL:
         return UNSET
@@ -86,28 +86,30 @@ def games_for(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | Unset
     shared_speed, exclusive_speed = (
         txn.speeds.get(speed_key(spec.work_type, spec.config, device, n)) for n in (sharers, 1)
     )
-    speed = median(shared_speed) or median(exclusive_speed) // sharers
+    speed = median_games_per_hour(shared_speed) or median_games_per_hour(exclusive_speed) // sharers
     games = (
-        speed * _job_ms(txn, spec, selfplay.job_ms) // HOUR_MS if speed else selfplay.games_per_job // FIRST_JOB_DIVISOR
+        speed * _target_job_duration_ms(txn, spec, selfplay.job_ms) // HOUR_MS
+        if speed
+        else selfplay.games_per_job // FIRST_JOB_DIVISOR
     )
     # Playing more games than the next training job needs would delay that job.
     return max(min(games, config.training.games_between), 1)
 
 
-def _job_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> int:
+def _target_job_duration_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> int:
     """Return the target job duration, shortened if there are more configs than jobs so that each config runs soon."""
     configs = txn.state.index.classes[spec.work_type]
     jobs = 1 + sum(group.live for group in configs.values())
     return max(full_duration_ms * min(jobs, len(configs)) // len(configs), full_duration_ms // MIN_DURATION_DIVISOR)
 
 
-def record(txn: Txn, job: Job, games: int) -> None:
+def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     """Record the speed of a job that has just finished."""
     duration_ms = txn.now_ms - job.started_at_ms
     if not (games and job.started_at_ms and duration_ms and txn.state.config(job.config)):
         return
     sharer_count = job.sharers or 1
-    if txn.cluster.feature_level < LEVEL or sharers(txn, job.peer, job.gpus, job.job) != sharer_count:
+    if txn.cluster.feature_level < LEVEL or count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job) != sharer_count:
         return
     device = job_device(txn.state, job.peer, job.gpus, job.claim)
     key = speed_key(job.work_type, job.config, device, sharer_count)
@@ -120,7 +122,7 @@ def record(txn: Txn, job: Job, games: int) -> None:
         txn.speeds.change(key, games_per_hour=(*row.games_per_hour, speed)[-MAX_JOBS:], at_ms=txn.now_ms)
 
 
-def evict_oldest_if_full(table: TableWrites[Any]) -> None:
+def evict_oldest_if_full(table: TransactionTable[Any]) -> None:
     """Delete the least recently written row if the table is full."""
     if len(table) >= MAX_ROWS:
         table.delete(min(table.rows, key=lambda key: (table.rows[key].at_ms, key)))

@@ -34,7 +34,7 @@ def of_job(state: State, job: Job) -> Spent:
     cost = costs.job_cost(state, job)
     device = speeds.job_device(state, job.peer, job.gpus, job.claim)
     return Spent(
-        cost.machine_ms * relative_speed(state, state.index.game_of(job.config), device) // FULL_SPEED, cost.cent_ms
+        cost.machine_ms * relative_speed(state, state.index.root_config(job.config), device) // FULL_SPEED, cost.cent_ms
     )
 
 
@@ -46,11 +46,11 @@ def current_spending(state: State, configs: Collection[str]) -> dict[str, Spent]
         for name in names:
             job = state.jobs[name]
             if job.config in spending:
-                spending[job.config] = added(spending[job.config], of_job(state, job))
+                spending[job.config] = add_spending(spending[job.config], of_job(state, job))
     return spending
 
 
-def added(spent: Spent, increment: Spent) -> Spent:
+def add_spending(spent: Spent, increment: Spent) -> Spent:
     return Spent(spent.machine_ms + increment.machine_ms, spent.cent_ms + increment.cent_ms)
 
 
@@ -59,16 +59,18 @@ def relative_speed(state: State, game: str, device: str) -> int:
     speed_by_device: dict[str, int] = {}
     for row in state.index.speeds.get(game, {}).values():
         if row.work_type == "selfplay":
-            speed_by_device[row.device] = max(speed_by_device.get(row.device, 0), speeds.median(row) * row.sharers)
+            speed_by_device[row.device] = max(
+                speed_by_device.get(row.device, 0), speeds.median_games_per_hour(row) * row.sharers
+            )
     fastest = max(speed_by_device.values(), default=0)
     return FULL_SPEED * speed_by_device.get(device, fastest) // fastest if fastest else FULL_SPEED
 
 
-def count(txn: Txn, job: Job) -> None:
+def record_job_spending(txn: Txn, job: Job) -> None:
     """Add a job that has just finished to its config's spending."""
     level = txn.cluster.feature_level
     # Spending is only ever compared between configs, so from level 4 on a job without a config is not counted.
     if level < LEVEL or (level >= 4 and not job.config):
         return
     totals, job_spending = config_totals(txn, job.config), of_job(txn.state, job)
-    txn.totals.put(job.config, replace(totals, spent=added(totals.spent or Spent(), job_spending)))
+    txn.totals.put(job.config, replace(totals, spent=add_spending(totals.spent or Spent(), job_spending)))

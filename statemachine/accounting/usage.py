@@ -19,19 +19,19 @@ from statemachine.state import State, Txn
 HALF_LIFE_MS = 3_600_000
 
 
-def cost_ms(job: Job, now_ms: int) -> int:
+def job_machine_ms(job: Job, now_ms: int) -> int:
     """Return the machine time that a job has used up to `now_ms`."""
     return (now_ms - job.granted_at_ms) * max(len(job.gpus), 1) // (job.sharers or 1)
 
 
-def recent_ms(row: Usage, now_ms: int) -> int:
+def decayed_usage_ms(row: Usage, now_ms: int) -> int:
     """Return the recent usage of finished jobs, decayed to `now_ms`."""
     halvings, remainder_ms = divmod(now_ms - row.at_ms, HALF_LIFE_MS)
     decayed_ms = row.recent_ms >> min(halvings, 62)
     return decayed_ms - decayed_ms * remainder_ms // (2 * HALF_LIFE_MS)
 
 
-def mostly_trains(state: State, configs: Iterable[str]) -> bool:
+def is_training_dominant(state: State, configs: Iterable[str]) -> bool:
     """Return whether these configs have used more machine time for training than for self-play."""
     ms_by_work_type = Counter[str]()
     for config in configs:
@@ -40,12 +40,12 @@ def mostly_trains(state: State, configs: Iterable[str]) -> bool:
     return ms_by_work_type["training"] > ms_by_work_type["selfplay"]
 
 
-def count(txn: Txn, job: Job, games: int = 0) -> None:
+def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
     """Add a job that has just finished to the usage of its work type and config."""
     if txn.cluster.feature_level < LEVEL:
         return
     now = txn.now_ms
-    cost = cost_ms(job, now)
+    cost = job_machine_ms(job, now)
     on_gpu = bool(job.gpus)
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)
@@ -54,7 +54,11 @@ def count(txn: Txn, job: Job, games: int = 0) -> None:
         txn.usage.put(key, Usage(job.work_type, job.config, on_gpu, cost, cost, games, now))
         return
     txn.usage.change(
-        key, total_ms=row.total_ms + cost, recent_ms=recent_ms(row, now) + cost, games=row.games + games, at_ms=now
+        key,
+        total_ms=row.total_ms + cost,
+        recent_ms=decayed_usage_ms(row, now) + cost,
+        games=row.games + games,
+        at_ms=now,
     )
 
 

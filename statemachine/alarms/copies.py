@@ -14,20 +14,20 @@ from statemachine.state import State
 from statemachine.work.availability import REACHABLE
 
 
-def alarms(state: State) -> Iterator[Alarm]:
-    yield from _last_copies(state)
+def replication_alarms(state: State) -> Iterator[Alarm]:
+    yield from _last_copy_alarms(state)
     yield from _under_replicated_models(state)
 
 
-def _last_copies(state: State) -> Iterator[Alarm]:
+def _last_copy_alarms(state: State) -> Iterator[Alarm]:
     """Report nodes that cannot be removed because their files could not be copied, and what they cost."""
     stuck = []
     for name in sorted(state.index.draining_or_dead):
         peer = state.peers[name]
         since_ms = _leaving_since_ms(state, peer)
-        if since_ms is None or not (rows := last_copies.on_node(state, peer.peer)):
+        if since_ms is None or not (rows := last_copies.last_copies_on_node(state, peer.peer)):
             continue
-        copies = last_copies.summarize(state, peer.peer, rows)
+        copies = last_copies.summarize_last_copies(state, peer.peer, rows)
         waited_ms = state.now_ms - max(since_ms, min(row.created_at_ms for row in rows))
         if copies.obstacle or waited_ms >= COPY_MS:
             stuck.append((costs.hourly_price(state, peer.peer) or 0, peer.peer, waited_ms, copies))
@@ -40,7 +40,8 @@ def _last_copies(state: State) -> Iterator[Alarm]:
     headline = f"{subject} files that could not be copied elsewhere{cost}"
     cause = copies.obstacle or f"copying has not finished after {waited_ms // 60_000} min"
     details = (
-        f": {node} has the last copy of {last_copies.describe(copies)}, and {cause}; free up disk space or add a node "
+        f": {node} has the last copy of {last_copies.describe_last_copies(copies)}, and {cause}; free up disk "
+        "space or add a node "
         f"(see `ringrift-node artifacts status`), or discard the files: stop {node} and run "
         f"`ringrift-node retire {node} --force`"
     )
@@ -67,7 +68,9 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)
     required_copies = min(replication.required_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
-    candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, required_copies)))
+    candidates = (
+        state.artifacts[digest] for digest in sorted(_models_lacking_copies(state, reachable, required_copies))
+    )
     under_replicated = [model for model in candidates if model.holders and model.created_at_ms <= settled_ms]
     if under_replicated:
         model = next(
@@ -85,7 +88,7 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
         yield Alarm.of("under_replicated_models", len(under_replicated), headline, advice)
 
 
-def _models_below(state: State, holders: set[str], wanted: int) -> set[str]:
+def _models_lacking_copies(state: State, holders: set[str], wanted: int) -> set[str]:
     """Return the model files with fewer than `wanted` good copies on `holders`, without a Python loop over them."""
     index = state.index
     # at_least[n] holds the models with n or more copies on the holders seen so far.

@@ -7,14 +7,14 @@ from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines
 from statemachine.evaluation.gauntlets import regression_check_for
-from statemachine.evaluation.validations import untested
-from statemachine.queries import champion, champions
+from statemachine.evaluation.validations import candidates_with_failed_evaluation
+from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.peers import OWNER_HOURS_PREFIX
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
-from statemachine.work.availability import REACHABLE, is_unavailable
+from statemachine.work.availability import REACHABLE, is_artifact_unavailable
 
 #: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
 MAX_EXPLAINED = 3
@@ -24,7 +24,7 @@ MAX_ITEMS = 16
 MAX_MODELS = 100
 
 
-def alarms(state: State) -> tuple[Alarm, ...]:
+def active_alarms(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, except those about delayed work. Runs in O(work types + configs)."""
     alerts: list[Alarm] = []
     failed = state.index.work_by_status[WorkStatus.FAILED]
@@ -35,19 +35,20 @@ def alarms(state: State) -> tuple[Alarm, ...]:
     unavailable_champions = [
         (config, digest)
         for config, digest in state.index.champions.items()
-        if is_unavailable(state, digest) or (digest not in state.artifacts and state.config(config) is not None)
+        if is_artifact_unavailable(state, digest)
+        or (digest not in state.artifacts and state.config(config) is not None)
     ]
     if unavailable_champions:
-        alerts.append(_unserved_champions(state, *min(unavailable_champions), len(unavailable_champions)))
-    alerts += copies.alarms(state)
-    alerts += _not_ready(state)
-    alerts += orphans.alarms(state)
-    alerts += _failed_tests(state)
-    alerts += _rolled_back(state)
-    alerts += failing.alarms(state)
-    alerts += learning.alarms(state)
-    alerts += deviations.alarms(state)
-    alerts += rented_machines.alarms(state)
+        alerts.append(_unavailable_champion_alarm(state, *min(unavailable_champions), len(unavailable_champions)))
+    alerts += copies.replication_alarms(state)
+    alerts += _unready_node_alarms(state)
+    alerts += orphans.orphaned_file_alarms(state)
+    alerts += _failed_gating_alarms(state)
+    alerts += _rollback_alarms(state)
+    alerts += failing.failing_selfplay_alarms(state)
+    alerts += learning.learning_alarms(state)
+    alerts += deviations.deviating_node_alarms(state)
+    alerts += rented_machines.rented_machine_alarms(state)
     missing_templates = list(_stages_without_template(state))
     if missing_templates:
         config, template = missing_templates[0]
@@ -61,7 +62,7 @@ def alarms(state: State) -> tuple[Alarm, ...]:
     return tuple(alerts)
 
 
-def _not_ready(state: State) -> Iterator[Alarm]:
+def _unready_node_alarms(state: State) -> Iterator[Alarm]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
     unready = [
@@ -76,13 +77,17 @@ def _not_ready(state: State) -> Iterator[Alarm]:
         yield Alarm.of("not_ready", len(unready), text, "".join(f"; {other}" for other in others))
 
 
-def _failed_tests(state: State) -> Iterator[Alarm]:
+def _failed_gating_alarms(state: State) -> Iterator[Alarm]:
     """Report candidate models whose gating matches failed, unless a later model of the config has been decided."""
-    undecided = [(failure, key) for key in state.configs() for failure in untested(state, key, MAX_ITEMS)]
+    undecided = [
+        (failure, key)
+        for key in state.configs()
+        for failure in candidates_with_failed_evaluation(state, key, MAX_ITEMS)
+    ]
     if undecided:
         (_, digest, reason), key = max(undecided)
         command = f"`ringrift-node gauntlet start {key} --model {digest}`"
-        retry_hint = f"; to retry now, run {command}" if champion(state, key) else ""
+        retry_hint = f"; to retry now, run {command}" if champion_digest(state, key) else ""
         subject = "model is" if len(undecided) == 1 else "models are"
         text = f"{len(undecided)} candidate {subject} undecided because gating failed (latest: {digest[:12]} of {key})"
         cause = f": {reason or 'no reason was given'}"
@@ -94,12 +99,12 @@ def _stages_without_template(state: State) -> Iterator[tuple[str, str]]:
     """Yield (config, template) for each pipeline stage whose template does not exist."""
     for key, config in state.configs().items():
         for name, stage in config.stages.items() if config.enabled else ():
-            is_done = name == "initial" and champion(state, key)
+            is_done = name == "initial" and champion_digest(state, key)
             if not is_done and state.template(stage.template) is None:
                 yield key, stage.template
 
 
-def _unserved_champions(state: State, config: str, digest: str, count: int) -> Alarm:
+def _unavailable_champion_alarm(state: State, config: str, digest: str, count: int) -> Alarm:
     """Build the alert for champions whose file no node can serve, which blocks self-play and gating matches."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
@@ -115,11 +120,13 @@ def _unserved_champions(state: State, config: str, digest: str, count: int) -> A
 
 def _rollback_target(state: State, config: str) -> str:
     """Return the config's latest former champion whose file is available, or an empty string."""
-    former = champions(state, config)[1:]
-    return next((digest for digest in former if digest in state.artifacts and not is_unavailable(state, digest)), "")
+    former = champion_history(state, config)[1:]
+    return next(
+        (digest for digest in former if digest in state.artifacts and not is_artifact_unavailable(state, digest)), ""
+    )
 
 
-def _rolled_back(state: State) -> Iterator[Alarm]:
+def _rollback_alarms(state: State) -> Iterator[Alarm]:
     """Report configs whose latest promotion was rolled back because the new champion lost to its predecessor."""
     rollbacks = []
     for key, digest in state.index.champions.items():

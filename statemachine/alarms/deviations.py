@@ -69,13 +69,13 @@ def homogeneity_p_value(a: Sequence[int], b: Sequence[int]) -> float | None:
     return chi_square_tail(statistic, len(merged_bins) - 1)
 
 
-def score(bins: Sequence[int]) -> float:
+def score_fraction(bins: Sequence[int]) -> float:
     """Return the fraction of the points that the first player scored."""
     return sum(points * count for points, count in enumerate(bins)) / (sum(bins) * (len(bins) - 1))
 
 
 @lru_cache(maxsize=4 * LATEST_PAIRS)
-def compare(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, float, float, float], ...]:
+def compare_node_scores(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, float, float, float], ...]:
     """Return (node, its score, the other nodes' score, p-value) for each node that has enough results."""
     all_bins: tuple[int, ...] = ()
     for _, bins in nodes:
@@ -85,17 +85,17 @@ def compare(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, 
         other_bins = sum_histograms(all_bins, bins, -1)
         p_value = homogeneity_p_value(bins, other_bins)
         if p_value is not None:
-            comparisons.append((node, score(bins), score(other_bins), p_value))
+            comparisons.append((node, score_fraction(bins), score_fraction(other_bins), p_value))
     return tuple(comparisons)
 
 
-def latest_pairs(state: State) -> list[Pair]:
+def recent_pair_results(state: State) -> list[Pair]:
     """Return the most recent player pairs with their results per node. The result is safe to use on any thread."""
     latest = islice(reversed(state.index.results_by_node.items()), LATEST_PAIRS)
     return [(pair, nodes) for pair, nodes in latest if len(nodes) > 1]
 
 
-def deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = math.inf) -> list[Deviation]:
+def node_score_deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = math.inf) -> list[Deviation]:
     """Return the comparison of each node with the other nodes, most significant first.
 
     A player pair is omitted unless some node's corrected p-value is less than `below`. The remaining pairs are skipped
@@ -105,9 +105,9 @@ def deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = mat
     for pair, nodes in pairs:
         if most <= 0:
             break
-        misses_before = compare.cache_info().misses
-        compared.append((pair, nodes, compare(nodes)))
-        most -= len(nodes) * (compare.cache_info().misses - misses_before)
+        misses_before = compare_node_scores.cache_info().distance_outside
+        compared.append((pair, nodes, compare_node_scores(nodes)))
+        most -= len(nodes) * (compare_node_scores.cache_info().distance_outside - misses_before)
     test_count = sum(len(comparisons) for _, _, comparisons in compared)
     rows = []
     for (config, a, b, _), nodes, comparisons in compared:
@@ -123,7 +123,7 @@ def deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = mat
     return sorted(rows, key=lambda row: (row.verdict == "fits", row.chance, row.node_id))
 
 
-def audits(state: State) -> Iterator[Repeated]:
+def repeated_evaluations(state: State) -> Iterator[Repeated]:
     """Yield the evaluations that another node repeated, newest first, except those that have been voided."""
     for name, repeat in islice(reversed(state.index.audits.items()), LATEST_AUDITS):
         first, second = state.matches.get(name), state.matches[repeat]
@@ -137,10 +137,12 @@ def audits(state: State) -> Iterator[Repeated]:
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
-def alarms(state: State) -> Iterator[Alarm]:
+def deviating_node_alarms(state: State) -> Iterator[Alarm]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
     outliers = [
-        row for row in deviations(latest_pairs(state), DEVIATING_P_VALUE, MAX_COMPARED) if row.verdict == "deviating"
+        row
+        for row in node_score_deviations(recent_pair_results(state), DEVIATING_P_VALUE, MAX_COMPARED)
+        if row.verdict == "deviating"
     ]
     nodes = list(dict.fromkeys(row.node_id for row in outliers))
     if outliers:
@@ -154,7 +156,7 @@ def alarms(state: State) -> Iterator[Alarm]:
             f"; to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
         )
         yield Alarm.of("deviating_nodes", len(nodes), text, advice)
-    differing = [audit for audit in audits(state) if audit.verdict == "different"]
+    differing = [audit for audit in repeated_evaluations(state) if audit.verdict == "different"]
     if differing:
         audit = differing[0]
         text = (

@@ -32,7 +32,7 @@ class SelfplayFailures(Struct, frozen=True):
     work: str
     reason: str
 
-    def outlook(self, now_ms: int) -> str:
+    def describe_throttling(self, now_ms: int) -> str:
         """Explain why no self-play is queued and when the next item will be."""
         wait_min = max((self.retry_at_ms - now_ms + 59_999) // 60_000, 0)
         next_step = (
@@ -41,8 +41,8 @@ class SelfplayFailures(Struct, frozen=True):
         return f"the last {self.count} self-play items failed, so the next item {next_step}"
 
     def sentence(self, now_ms: int) -> str:
-        """Return `outlook` followed by the last item's error, which may quote the job's output."""
-        return f"{self.outlook(now_ms)}{self.last}"
+        """Return `describe_throttling` followed by the last item's error, which may quote the job's output."""
+        return f"{self.describe_throttling(now_ms)}{self.last}"
 
     @property
     def last(self) -> str:
@@ -79,13 +79,13 @@ def _changed_at_ms(state: State, key: str) -> int:
     """
     games = next(iter(reversed(state.index.artifacts.get(("games", key), ()))), None)
     config, branch = state.config(key), state.branches.get(key)
-    names = (f"config/{state.index.game_of(key)}", f"template/{config.selfplay.stage.template}") if config else ()
+    names = (f"config/{state.index.root_config(key)}", f"template/{config.selfplay.stage.template}") if config else ()
     changes = [state.settings[name].at_ms for name in names if name in state.settings]
     changes += [branch.started_at_ms] if branch is not None else []
     return max([*changes, state.artifacts[games[1]].created_at_ms if games else 0])
 
 
-def alarms(state: State) -> Iterator[Alarm]:
+def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
     """Report configs whose self-play keeps failing, in O(configs). Failing branches are stopped, not reported."""
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
     failing_configs = [(key, failing) for key in enabled if (failing := failing_selfplay(state, key))]
@@ -94,6 +94,6 @@ def alarms(state: State) -> Iterator[Alarm]:
         text = (
             f"self-play keeps failing for {len(failing_configs)} "
             f"{'config' if len(failing_configs) == 1 else 'configs'}; "
-            f"{key}: {first.outlook(state.now_ms)}"
+            f"{key}: {first.describe_throttling(state.now_ms)}"
         )
         yield Alarm.of("failing_selfplay", len(failing_configs), text, first.last, work_type="selfplay")

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
-from statemachine.evaluation.elo import target_reached
+from statemachine.evaluation.elo import target_reached_reason
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -31,12 +31,12 @@ _NUMBER = re.compile(r"([0-9]{1,9})(?:\.([0-9]{1,18}))?")
 _DEAD = re.compile(r"([0-9]{1,9}) of ([0-9]{1,9})")
 
 
-def last_metrics(state: State, config: str) -> dict[str, str]:
+def latest_training_metrics(state: State, config: str) -> dict[str, str]:
     """Return the metrics of the training run that produced the newest model."""
     return next(_training_metrics(state, config), {})
 
 
-def alarms(state: State) -> Iterator[Alarm]:
+def learning_alarms(state: State) -> Iterator[Alarm]:
     """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
     Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
@@ -46,7 +46,8 @@ def alarms(state: State) -> Iterator[Alarm]:
     if worse:
         key, (loss, constant_loss) = worse[0]
         text = (
-            f"{_configs(len(worse), 'has', 'have')} models that predict the results of new games worse than a constant "
+            f"{_format_config_count(len(worse), 'has', 'have')} models that predict the results of new games "
+            "worse than a constant "
             f"prediction; {key} has been worse for {WORSE_IN_A_ROW} training runs "
             f"(loss {loss} versus {constant_loss}). The models are overfitting: increase `training.window_games`, "
             "train for fewer steps, or lower `learning_rate`"
@@ -55,23 +56,23 @@ def alarms(state: State) -> Iterator[Alarm]:
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
-        text = f"{_configs(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
+        text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
         other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
         yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
 
-def _configs(count: int, singular: str, plural: str) -> str:
+def _format_config_count(count: int, singular: str, plural: str) -> str:
     return f"1 config {singular}" if count == 1 else f"{count} configs {plural}"
 
 
-def _models(state: State, config: str) -> Iterator[Model]:
+def _models_newest_first(state: State, config: str) -> Iterator[Model]:
     """Yield the models of a config, newest first."""
     return (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
 
 
 def _training_metrics(state: State, config: str) -> Iterator[dict[str, str]]:
     """Yield the metrics of a config's training runs, newest first, skipping runs whose work item has been deleted."""
-    items = (state.work.get(model.work) for model in _models(state, config))
+    items = (state.work.get(model.work) for model in _models_newest_first(state, config))
     return (item.metrics for item in items if item is not None and item.spec.work_type == "training")
 
 
@@ -99,7 +100,9 @@ def _worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
 
 def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
-    decided_models = (model for model in _models(state, config) if model.status is not ModelStatus.CANDIDATE)
+    decided_models = (
+        model for model in _models_newest_first(state, config) if model.status is not ModelStatus.CANDIDATE
+    )
     rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
     if len(rejections) == REJECTED_IN_A_ROW and all(rejections):
         text = (
@@ -108,7 +111,7 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
         )
         yield Reason("rejected", REJECTED_IN_A_ROW, text)
     recent_runs = list(islice(_training_metrics(state, config), FLAT_IN_A_ROW))
-    if len(recent_runs) == FLAT_IN_A_ROW and all(_is_flat(metrics) for metrics in recent_runs):
+    if len(recent_runs) == FLAT_IN_A_ROW and all(_is_loss_flat(metrics) for metrics in recent_runs):
         text = (
             f"in the last {FLAT_IN_A_ROW} training runs, neither the policy nor the value loss on validation games "
             "beat a constant prediction; check that the games belong to this config and that their outcomes "
@@ -119,10 +122,10 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
     if dead_units and 2 * int(dead_units[1]) > int(dead_units[2]) > 0:
         text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
         yield Reason("dead_units", int(dead_units[1]), text)
-    created_times_ms = [model.created_at_ms for model in islice(_models(state, config), REJECTED_IN_A_ROW)]
+    created_times_ms = [model.created_at_ms for model in islice(_models_newest_first(state, config), REJECTED_IN_A_ROW)]
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0
-    expects_models = len(created_times_ms) > 2 and not state.cluster.paused and not target_reached(state, config)
+    expects_models = len(created_times_ms) > 2 and not state.cluster.paused and not target_reached_reason(state, config)
     if expects_models and idle_ms >= max(IDLE_FACTOR * max_interval_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
         text = (
             f"no model has been trained for {idle_ms // 60_000} min; check its self-play and training items with "
@@ -131,6 +134,6 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
         yield Reason("idle", 1, text)
 
 
-def _is_flat(metrics: dict[str, str]) -> bool:
+def _is_loss_flat(metrics: dict[str, str]) -> bool:
     pairs = [_loss_and_baseline(metrics, head) for head in ("policy", "value")]
     return all(pair and FLAT_DIVISOR * pair[0] >= (FLAT_DIVISOR - 1) * pair[1] for pair in pairs)

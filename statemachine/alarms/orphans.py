@@ -11,7 +11,7 @@ from statemachine.work.availability import REACHABLE
 MAX_NAMED = 3
 
 
-def alarms(state: State) -> Iterator[Alarm]:
+def orphaned_file_alarms(state: State) -> Iterator[Alarm]:
     """Report the orphans on reachable nodes and in their buckets."""
     files = {
         holder: count
@@ -20,10 +20,10 @@ def alarms(state: State) -> Iterator[Alarm]:
         for holder, count in peer.orphans.items()
     }
     if files:
-        yield alarm_for(files)
+        yield build_orphan_alarm(files)
 
 
-def alarm_for(files: Mapping[str, int]) -> Alarm:
+def build_orphan_alarm(files: Mapping[str, int]) -> Alarm:
     """Build the alert from the number of orphans by holder."""
     holders = sorted(files)
     names = ", ".join(holders[:MAX_NAMED]) + (", ..." if len(holders) > MAX_NAMED else "")

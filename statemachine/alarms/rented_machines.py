@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rentals import suspended_machine_types, unknown
+from statemachine.nodes.rentals import suspended_machine_types, untracked_machines
 from statemachine.query_results import Alarm
 from statemachine.state import State
 
@@ -13,9 +13,9 @@ from statemachine.state import State
 TERMINATION_TIMEOUT_MS = 3_600_000
 
 
-def alarms(state: State) -> Iterator[Alarm]:
+def rented_machine_alarms(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
-    if names := unknown(state.rentals, machines):
+    if names := untracked_machines(state.rentals, machines):
         subject = "machine is" if len(names) == 1 else "machines are"
         text = f"{len(names)} rented {subject} billed but not in the inventory; {names[0]} will not be terminated"
         advice = f"; if no other cluster uses it, terminate it with `ringrift-node fleet terminate {names[0]}`"
@@ -29,7 +29,7 @@ def alarms(state: State) -> Iterator[Alarm]:
     overdue = [
         (waited_ms, name)
         for waited_ms, name in overdue
-        if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.on_node(state, name)
+        if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.last_copies_on_node(state, name)
     ]
     if overdue:
         waited_ms, name = max(overdue)

@@ -30,7 +30,7 @@ class LastCopy(Struct, frozen=True):
     size_bytes: int
 
 
-class LastCopies(Struct, frozen=True):
+class LastCopySummary(Struct, frozen=True):
     """A summary of the files that would be lost with a node."""
 
     count: int = 0
@@ -65,12 +65,12 @@ def remaining_holders(state: State) -> set[str]:
     return {peer.peer for peer in remaining_nodes(state)} | {h for h in state.index.held if h.startswith(STORE)}
 
 
-def is_protected(row: Artifact, remaining: set[str]) -> bool:
+def has_remaining_copy(row: Artifact, remaining: set[str]) -> bool:
     """Check whether one of the `remaining` holders has a copy that is not suspected of corruption."""
     return any(holder in remaining and holder not in row.doubted for holder in row.holders)
 
 
-def on_node(state: State, node: str) -> list[Artifact]:
+def last_copies_on_node(state: State, node: str) -> list[Artifact]:
     """Return the files that would be lost with a node, of every kind, in the order of their digests."""
     digests_of, doubted = state.index.digests_by_holder, state.index.doubted
     if node not in digests_of:
@@ -80,36 +80,38 @@ def on_node(state: State, node: str) -> list[Artifact]:
     for holder in sorted(other_holders & digests_of.keys()):
         # Intersect first, because the cost of an intersection depends only on the smaller set.
         exposed -= exposed & digests_of[holder]
-    exposed.update(d for d in sorted(digests_of[node] & doubted) if not is_protected(state.artifacts[d], other_holders))
+    exposed.update(
+        d for d in sorted(digests_of[node] & doubted) if not has_remaining_copy(state.artifacts[d], other_holders)
+    )
     return [state.artifacts[digest] for digest in sorted(exposed)]
 
 
-def urgency(kind: str) -> int:
+def copy_priority(kind: str) -> int:
     """Return the copy priority of a kind of file. Lower values are copied first."""
     return {"model": 0, "games": 2}.get(kind, 1)
 
 
-def summarize(state: State, node: str, rows: Sequence[Artifact]) -> LastCopies:
-    """Summarize the last copies that `on_node` found."""
+def summarize_last_copies(state: State, node: str, rows: Sequence[Artifact]) -> LastCopySummary:
+    """Summarize the last copies that `last_copies_on_node` found."""
     if not rows:
-        return LastCopies()
+        return LastCopySummary()
     obstacle = ""
     if state.peers[node].status is PeerStatus.DEAD:
         obstacle = f"{node} is dead"
     elif all(peer.peer == node or peer.facts.not_ready for peer in remaining_nodes(state)):
         obstacle = "no other live node is ready to store files"
     kinds = Counter(row.kind for row in rows)
-    listed = [row for kind in sorted(kinds, key=urgency) for row in rows if row.kind == kind][:MAX_LISTED]
-    return LastCopies(
+    listed = [row for kind in sorted(kinds, key=copy_priority) for row in rows if row.kind == kind][:MAX_LISTED]
+    return LastCopySummary(
         count=len(rows),
         size_bytes=sum(row.size_bytes for row in rows),
-        kinds={kind: kinds[kind] for kind in sorted(kinds, key=urgency)},
+        kinds={kind: kinds[kind] for kind in sorted(kinds, key=copy_priority)},
         files=tuple(LastCopy(row.digest, row.kind, row.config, row.size_bytes) for row in listed),
         obstacle=obstacle,
     )
 
 
-def describe(copies: LastCopies, most: int = 3) -> str:
+def describe_last_copies(copies: LastCopySummary, most: int = 3) -> str:
     """List up to `most` of the files for a message, as in `2 files (model 1f0c9a7be2d4 of hex8_2p, ...)`."""
     names = [f"{f.kind} {f.digest[:12]}{f' of {f.config}' if f.config else ''}" for f in copies.files[:most]]
     rest = f" and {copies.count - len(names)} more" if copies.count > len(names) else ""

@@ -23,14 +23,14 @@ LEVEL = 4
 STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 
 
-def report(txn: Txn, cmd: ReportOrphans) -> bool:
+def record_orphan_counts(txn: Txn, cmd: ReportOrphans) -> bool:
     """Replace a node's orphan counts."""
     txn.peers.require(cmd.peer)
     txn.peers.change(cmd.peer, orphans={holder: count for holder, count in sorted(cmd.files.items()) if count})
     return True
 
 
-def register(txn: Txn, cmd: RegisterOrphan) -> bool:
+def register_orphaned_file(txn: Txn, cmd: RegisterOrphan) -> bool:
     """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows
     if is_new:
@@ -104,7 +104,9 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
     if cmd.derivation is not None:
         txn.derivations.put(cmd.digest, replace(cmd.derivation, digest=cmd.digest))
     if cmd.kept:
-        reproductions.keep(txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster"))
+        reproductions.set_deletion_protection(
+            txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster")
+        )
     is_replaceable = is_vacant or (champion is not None and model_registry.is_initial_champion(champion))
     if stands_in or (cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch):
         evidence = STAND_IN if stands_in else Evidence(kind="operator", note="champion of its previous cluster")

@@ -37,7 +37,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     model = work.spec.model
     existing = txn.artifacts.get(output.digest)
     if existing is not None:
-        _add(txn, existing, job.peer)
+        _record_verified_copy(txn, existing, job.peer)
     else:
         version = (
             project_versions.job_code_version(txn.state, job) if txn.cluster.feature_level >= lineage.LEVEL else ""
@@ -63,11 +63,13 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     if output.kind == "model" and (not work.reproduces or work.reproduces.candidate):
         spec = work.spec
         initial = spec.work_type == "initial"
-        model_registry.register(txn, output.digest, spec.config, work=spec.work, initial=initial, parent=model)
-        lineage.record(txn, output.digest, work, job)
+        model_registry.register_candidate(
+            txn, output.digest, spec.config, work=spec.work, initial=initial, parent=model
+        )
+        lineage.record_lineage(txn, output.digest, work, job)
 
 
-def register(txn: Txn, cmd: RegisterArtifact) -> bool:
+def register_external_file(txn: Txn, cmd: RegisterArtifact) -> bool:
     """Register a file that was not produced by a job of this cluster. A model becomes a candidate of its config."""
     existing = txn.artifacts.get(cmd.digest)
     if cmd.artifact_kind == "model":
@@ -78,14 +80,14 @@ def register(txn: Txn, cmd: RegisterArtifact) -> bool:
             raise Refused(
                 Code.CONFLICT, f"artifact {cmd.digest} is already registered as {existing.kind}, not as a model"
             )
-        model_registry.register(txn, cmd.digest, config)
+        model_registry.register_candidate(txn, cmd.digest, config)
     if existing is not None:
         if existing.size_bytes != cmd.size_bytes:
             raise Refused(
                 Code.CONFLICT,
                 f"artifact {cmd.digest} is registered with {existing.size_bytes} bytes, not {cmd.size_bytes}",
             )
-        _add(txn, existing, cmd.peer)
+        _record_verified_copy(txn, existing, cmd.peer)
         return False
     txn.artifacts.put(
         cmd.digest,
@@ -104,7 +106,7 @@ def register(txn: Txn, cmd: RegisterArtifact) -> bool:
     return True
 
 
-def add_games(txn: Txn, cmd: AddGames) -> bool:
+def add_to_game_total(txn: Txn, cmd: AddGames) -> bool:
     """Add a file's games to its config's total, even if the file was uploaded earlier.
 
     Return False if the games have already been counted.
@@ -116,7 +118,7 @@ def add_games(txn: Txn, cmd: AddGames) -> bool:
             Code.CONFLICT,
             f"artifact {cmd.digest} is already registered as {registered_as}, not as games of {cmd.config}",
         )
-    register(txn, RegisterArtifact(cmd.digest, cmd.size_bytes, "games", cmd.config, cmd.peer))
+    register_external_file(txn, RegisterArtifact(cmd.digest, cmd.size_bytes, "games", cmd.config, cmd.peer))
     artifact = txn.artifacts.require(cmd.digest)
     if artifact.counts.get("games"):
         return False
@@ -127,7 +129,7 @@ def add_games(txn: Txn, cmd: AddGames) -> bool:
 
 
 def add_holder(txn: Txn, cmd: AddHolder) -> bool:
-    return _add(txn, txn.artifacts.require(cmd.digest), cmd.peer)
+    return _record_verified_copy(txn, txn.artifacts.require(cmd.digest), cmd.peer)
 
 
 def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
@@ -144,8 +146,8 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     if cmd.peer not in artifact.holders:
         return False
     state = txn.state
-    other_holders = [p for p in replication.good_holders(state, artifact) if p.peer != cmd.peer]
-    store_copies = len(replication.stores_with(artifact))
+    other_holders = [p for p in replication.healthy_holders(state, artifact) if p.peer != cmd.peer]
+    store_copies = len(replication.object_stores_holding(artifact))
     if not other_holders and not store_copies:
         raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")
     storage = replication.storage_nodes(state)
@@ -163,7 +165,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     return True
 
 
-def doubt_holder(txn: Txn, cmd: DoubtHolder) -> bool:
+def mark_copy_suspect(txn: Txn, cmd: DoubtHolder) -> bool:
     """Mark a copy as suspect until its holder verifies it. Return False if the copy is already suspect or is gone."""
     row = txn.artifacts.require(cmd.digest)
     if cmd.holder not in row.holders or cmd.holder in row.doubted:
@@ -179,7 +181,7 @@ def request_sync(txn: Txn, cmd: RequestSync) -> int:
     return txn.cluster.syncs
 
 
-def forget(txn: Txn, cmd: ForgetArtifact) -> bool:
+def delete_artifact_record(txn: Txn, cmd: ForgetArtifact) -> bool:
     """Delete a file's record. Refuse if a retained model or an unfinished work item needs the file."""
     row = txn.artifacts.get(cmd.digest)
     if row is None:
@@ -202,7 +204,7 @@ def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
     if readers:
         items = "work item" if readers == 1 else "work items"
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is an input of {readers} unfinished {items}")
-    if project_versions.is_listed(txn.state, digest):
+    if project_versions.is_version_listed(txn.state, digest):
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is a code version of a project")
     if digest in txn.state.index.kept:
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is needed to reproduce a kept model")
@@ -211,7 +213,7 @@ def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
 def models_in_plans(state: State) -> frozenset[str]:
     """Return the models and heuristic weights that play in a running tournament or A/B test."""
     running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
-    return frozenset(model_registry.model_of(player) for players in running for player in players)
+    return frozenset(model_registry.participant_model_digest(player) for players in running for player in players)
 
 
 def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:
@@ -223,7 +225,7 @@ def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:
     )
 
 
-def _add(txn: Txn, row: Artifact, peer: str) -> bool:
+def _record_verified_copy(txn: Txn, row: Artifact, peer: str) -> bool:
     """Record a copy that its node has just verified. Return False if nothing changed."""
     if peer in row.holders and peer not in row.doubted:
         return False
@@ -232,11 +234,11 @@ def _add(txn: Txn, row: Artifact, peer: str) -> bool:
         holders=tuple(sorted({*row.holders, peer})),
         doubted=tuple(h for h in row.doubted if h != peer),
     )
-    checkpoints.prune(txn, row)
+    checkpoints.prune_checkpoints(txn, row)
     return True
 
 
-def manifests(state: State, after: str, limit: int) -> tuple[list[Manifest], str]:
+def list_holder_manifests(state: State, after: str, limit: int) -> tuple[list[Manifest], str]:
     """Return a page of holder manifests, sorted by name and including every node, and the next cursor (empty at the
     end).
     """

@@ -19,7 +19,7 @@ from statemachine.work import checkpoints
 from statemachine.work import queue as work_queue
 
 
-def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
+def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     """Remove the files atomically, and cancel the training items that read them."""
     state = txn.state
     rows = [txn.artifacts.require(digest) for digest in dict.fromkeys(cmd.digests)]
@@ -27,7 +27,7 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     released = Counter(digest for item in affected for digest in item.reads)
     playing = artifact_registry.models_in_plans(state)
     for row in rows:
-        if checkpoints.is_managed(state, row):
+        if checkpoints.is_deletable_checkpoint(state, row):
             raise Refused(
                 Code.CONFLICT,
                 f"cannot remove artifact {row.digest}: it is a checkpoint, which is deleted with its work item",
@@ -42,13 +42,13 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
         )
         txn.artifacts.delete(row.digest)
         txn.emit("ArtifactForgotten", row.digest, reason=cmd.reason)
-        _uncount_import(txn, row)
+        _subtract_imported_games(txn, row)
     for item in affected:
-        work_queue.cancel(txn, CancelWork(item.work, "a file that this training reads was removed"))
+        work_queue.cancel_work_item(txn, CancelWork(item.work, "a file that this training reads was removed"))
     return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}
 
 
-def training_chain(state: State, training: Work) -> list[Work]:
+def training_with_preprocessing(state: State, training: Work) -> list[Work]:
     """Return a training item and the preprocessing items that prepare its data, last stage first."""
     chain = [training]
     for item in chain:
@@ -61,12 +61,12 @@ def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
     """Yield the unfinished training and preprocessing items of each pipeline that reads one of the files."""
     for key in state.configs():
         training = state.work.get(state.index.unique.get(f"training/{key}", ""))
-        chain = training_chain(state, training) if training is not None else []
+        chain = training_with_preprocessing(state, training) if training is not None else []
         if any(not digests.isdisjoint(item.reads) for item in chain):
             yield from (item for item in chain if item.status in OPEN_WORK)
 
 
-def _uncount_import(txn: Txn, row: Artifact) -> None:
+def _subtract_imported_games(txn: Txn, row: Artifact) -> None:
     """Subtract imported games from the config's total, so that a wrong count no longer widens the training window.
 
     A branch's total is not changed, because the other members of its population have also counted those games.

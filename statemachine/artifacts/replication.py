@@ -24,7 +24,7 @@ FALLBACK_AFTER = 2
 FALLBACK_FOR = 5
 
 
-class Copy(Struct, frozen=True):
+class PlannedCopy(Struct, frozen=True):
     """A planned transfer of one file to a target, with the (node, address) pairs that can serve the file."""
 
     digest: str
@@ -44,13 +44,13 @@ class Copy(Struct, frozen=True):
 class CopyPlan(Struct, frozen=True):
     """The missing copies of the artifacts that were examined."""
 
-    copies: tuple[Copy, ...]
+    copies: tuple[PlannedCopy, ...]
     #: Files that no node can currently serve.
     lost: tuple[str, ...]
     #: The offset at which the next plan continues, or 0 if this plan reached the last artifact.
     next: int
     #: Alternative targets for last copies, used only if the transfer in `copies` does not complete.
-    fallbacks: tuple[Copy, ...] = ()
+    fallbacks: tuple[PlannedCopy, ...] = ()
 
 
 def designated_storage(state: State) -> list[Peer]:
@@ -64,7 +64,7 @@ def storage_nodes(state: State) -> dict[str, Peer]:
     return {p.peer: p for p in designated_storage(state) if p.status in REACHABLE and not p.draining}
 
 
-def good_holders(state: State, row: Artifact) -> list[Peer]:
+def healthy_holders(state: State, row: Artifact) -> list[Peer]:
     """Return the holders that are alive, not draining, and whose copy is not suspect.
 
     Nodes with the status `suspect` are excluded, because they may be gone.
@@ -73,7 +73,7 @@ def good_holders(state: State, row: Artifact) -> list[Peer]:
     return [p for p in holders if p.status is PeerStatus.ALIVE and not p.draining]
 
 
-def stores_with(row: Artifact) -> list[str]:
+def object_stores_holding(row: Artifact) -> list[str]:
     """Return the object stores whose copy of a file is not suspected of corruption."""
     return [h for h in row.holders if h.startswith(STORE) and h not in row.doubted]
 
@@ -101,14 +101,14 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
     }
     stores = sorted(state.index.store_nodes)
     nodes_by_store = {store: [p for p in nodes_with_store(state, store) if not p.draining] for store in stores}
-    evacuation = _Evacuation(state)
-    regular_copies: list[Copy] = []
+    evacuation = _EvacuationPlanner(state)
+    regular_copies: list[PlannedCopy] = []
     lost: list[str] = []
     examined = 0
     for row in islice(state.artifacts.values(), skip, skip + rows):
         examined += 1
         copies = required_copies(state, row.kind)
-        holding_stores = stores_with(row)
+        holding_stores = object_stores_holding(row)
         missing = copies - len(holding_stores) - sum(h in targets for h in row.holders if h not in row.doubted)
         missing_stores = (
             [store for store in stores if nodes_by_store[store] and store not in holding_stores] if copies else []
@@ -120,28 +120,28 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         if not sources and not store_nodes:
             lost.append(row.digest)
             continue
-        copy = partial(Copy, row.digest, row.size_bytes, row.kind, sources=sources, store_nodes=store_nodes)
+        copy = partial(PlannedCopy, row.digest, row.size_bytes, row.kind, sources=sources, store_nodes=store_nodes)
         candidates = [p for p in targets.values() if p.peer not in row.holders and not p.facts.not_ready]
         full = {p.peer for p in candidates if free_bytes.get(p.peer, row.size_bytes) < row.size_bytes}
-        candidates.sort(key=lambda p: (p.peer in full, _rank(row.digest, p.peer)))
+        candidates.sort(key=lambda p: (p.peer in full, _rendezvous_hash(row.digest, p.peer)))
         planned = [copy(p.peer, p.address) for p in islice(candidates, max(missing, 0))]
-        planned += [copy(store, "", via=_uploader(row, nodes_by_store[store])) for store in missing_stores]
+        planned += [copy(store, "", via=_choose_uploader(row, nodes_by_store[store])) for store in missing_stores]
         if endangered:
             evacuation.add(row, planned, copy)
         else:
             regular_copies += planned
-    urgent = sorted(evacuation.copies, key=lambda copy: last_copies.urgency(copy.kind))
+    urgent = sorted(evacuation.copies, key=lambda copy: last_copies.copy_priority(copy.kind))
     return CopyPlan(
         (*urgent, *regular_copies), tuple(lost), skip + examined if examined == rows else 0, (*evacuation.fallbacks,)
     )
 
 
-class _Evacuation:
+class _EvacuationPlanner:
     """Plans one copy on a remaining node for each file that only leaving nodes hold, whatever its kind."""
 
     def __init__(self, state: State) -> None:
-        self.copies: list[Copy] = []
-        self.fallbacks: list[Copy] = []
+        self.copies: list[PlannedCopy] = []
+        self.fallbacks: list[PlannedCopy] = []
         self._leaving = last_copies.leaving_nodes(state)
         self._remaining = last_copies.remaining_holders(state) if self._leaving else set()
         storage, machines = storage_nodes(state), state.machines()
@@ -158,9 +158,9 @@ class _Evacuation:
 
     def is_endangered(self, row: Artifact) -> bool:
         """Check whether a file would be lost with the leaving nodes."""
-        return not self._leaving.isdisjoint(row.holders) and not last_copies.is_protected(row, self._remaining)
+        return not self._leaving.isdisjoint(row.holders) and not last_copies.has_remaining_copy(row, self._remaining)
 
-    def add(self, row: Artifact, planned: list[Copy], copy_to: Callable[[str, str], Copy]) -> None:
+    def add(self, row: Artifact, planned: list[PlannedCopy], copy_to: Callable[[str, str], PlannedCopy]) -> None:
         """Add the regular copies of a file to the evacuation, plus one more if none of their targets has free space."""
         candidates = [peer for peer in self._targets if peer.peer not in row.holders]
         with_space = [peer for peer in candidates if self._free_bytes[peer.peer] >= row.size_bytes]
@@ -189,14 +189,14 @@ def _free_bytes(state: State, peer: Peer) -> int:
     return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
 
 
-def _uploader(row: Artifact, store_nodes: list[Peer]) -> str:
+def _choose_uploader(row: Artifact, store_nodes: list[Peer]) -> str:
     """Choose the node that uploads a file to an object store, preferring a node that already has the file."""
 
     def order(peer: Peer) -> tuple[bool, bytes]:
-        return peer.peer not in row.holders or peer.peer in row.doubted, _rank(row.digest, peer.peer)
+        return peer.peer not in row.holders or peer.peer in row.doubted, _rendezvous_hash(row.digest, peer.peer)
 
     return min(store_nodes, key=order).peer
 
 
-def _rank(digest: str, peer: str) -> bytes:
+def _rendezvous_hash(digest: str, peer: str) -> bytes:
     return blake2b(f"{digest} {peer}".encode(), digest_size=8).digest()

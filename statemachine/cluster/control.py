@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.commands import Command, Once, kind_of, unwrap_command
+from statemachine.commands import Command, Once, command_wire_name, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
 from statemachine.errors import Code, Done, Refused
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
@@ -34,7 +34,7 @@ def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
     txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
 
 
-def record_act(txn: Txn, cmd: RecordAct) -> bool:
+def record_audit_event(txn: Txn, cmd: RecordAct) -> bool:
     txn.emit(OPERATOR_ACTED, cmd.by, act=cmd.act, target=cmd.target)
     return True
 
@@ -58,7 +58,7 @@ def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
 def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
     is_removal = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
     try:
-        value = "" if is_removal else settings_codec.canonical(cmd.name, cmd.value, txn.cluster.feature_level)
+        value = "" if is_removal else settings_codec.canonical_json(cmd.name, cmd.value, txn.cluster.feature_level)
     except ValueError as error:
         raise Refused(Code.INVALID, str(error)) from None
     if cmd.name.removeprefix("config/") in txn.branches.rows:
@@ -88,7 +88,7 @@ def _changed_fields(old: str, new: str) -> str:
     return ",".join(sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name)))
 
 
-def unknown_setting(commands: Iterable[Command]) -> str:
+def undecodable_setting_error(commands: Iterable[Command]) -> str:
     """Return the error for the first setting change that this release cannot decode, or an empty string."""
     for effect in map(unwrap_command, commands):
         if isinstance(effect, ChangeSetting) and (effect.value or not settings_codec.is_removable(effect.name)):
@@ -153,17 +153,17 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     return cmd.level
 
 
-def remembered_result(txn: Txn, cmd: Once) -> Done | None:
+def stored_request_result(txn: Txn, cmd: Once) -> Done | None:
     """Return the stored result of an earlier command with this request ID, or None."""
     row = txn.requests.get(cmd.request)
     if row is None:
         return None
-    if row.kind != kind_of(cmd.command):
+    if row.kind != command_wire_name(cmd.command):
         raise Refused(Code.CONFLICT, f"request ID {cmd.request!r} was already used for {row.kind}; choose another ID")
     return _results.decode(row.result)
 
 
-def refuse_expired(txn: Txn, cmd: Once) -> None:
+def refuse_expired_request(txn: Txn, cmd: Once) -> None:
     if cmd.expires_at_ms <= txn.now_ms:
         raise Refused(
             Code.EXPIRED,
@@ -174,8 +174,8 @@ def refuse_expired(txn: Txn, cmd: Once) -> None:
         raise Refused(Code.LIMIT, f"too many stored request IDs (limit {txn.state.limits.requests}); try again later")
 
 
-def remember_result(txn: Txn, cmd: Once, result: Done) -> None:
-    row = Request(cmd.request, cmd.expires_at_ms, msgspec.msgpack.encode(result), kind_of(cmd.command))
+def store_request_result(txn: Txn, cmd: Once, result: Done) -> None:
+    row = Request(cmd.request, cmd.expires_at_ms, msgspec.msgpack.encode(result), command_wire_name(cmd.command))
     txn.requests.put(cmd.request, row)
 
 

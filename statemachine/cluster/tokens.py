@@ -31,7 +31,7 @@ def node_token_name(peer: str) -> str:
     return f"node:{peer}"
 
 
-def create(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
+def create_token(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
     """Create a token. Repeating the command changes nothing, not even the expiry time."""
     if cmd.name == ROOT:
         raise Refused(Code.INVALID, f"the token name {ROOT!r} is reserved for the root token; choose another name")
@@ -43,10 +43,10 @@ def create(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
         raise Refused(Code.INVALID, f"token {cmd.name!r}: a limit on uses requires scope 'join'")
     expires = txn.now_ms + cmd.expires_in_ms if cmd.expires_in_ms else 0
     row = Token(cmd.name, cmd.scope, cmd.sha256, txn.now_ms, expires, cmd.peer, uses=cmd.uses)
-    return _put(txn, row)
+    return _store_token(txn, row)
 
 
-def _put(txn: Txn, row: Token) -> dict[str, str | int]:
+def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
     """Store a new token unless an identical one exists. Raises Refused."""
     existing = txn.tokens.get(row.name)
     if existing is not None and not existing.ended:
@@ -63,16 +63,16 @@ def _put(txn: Txn, row: Token) -> dict[str, str | int]:
     return {"name": row.name, "expires_at_ms": row.expires_at_ms}
 
 
-def revoke(txn: Txn, cmd: RevokeToken) -> bool:
+def revoke_token(txn: Txn, cmd: RevokeToken) -> bool:
     """Revoke a token. Return False if it has already been revoked or has expired."""
     row = txn.tokens.require(cmd.name)
     if row.ended:
         return False
-    _end(txn, row, f"revoked: {cmd.reason}" if cmd.reason else "revoked")
+    _invalidate_token(txn, row, f"revoked: {cmd.reason}" if cmd.reason else "revoked")
     return True
 
 
-def redeem(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
+def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     """Exchange one use of a join token for a node token. Repeating the command does not consume another use."""
     join_token = txn.tokens.require(cmd.join)
     if join_token.scope is not Scope.JOIN or join_token.ended:
@@ -99,24 +99,24 @@ def redeem(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
             f"join token {cmd.join!r} has reached its maximum number of uses ({join_token.used})",
         )
     txn.tokens.change(join_token.name, used=join_token.used + 1)
-    return _put(txn, Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join))
+    return _store_token(txn, Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join))
 
 
 def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:
     """Revoke all tokens of a node."""
     for name, token in txn.state.tokens.items():
         if token.peer == peer and not token.ended:
-            _end(txn, txn.tokens.require(name), reason)
+            _invalidate_token(txn, txn.tokens.require(name), reason)
 
 
-def _end(txn: Txn, row: Token, reason: str) -> None:
+def _invalidate_token(txn: Txn, row: Token, reason: str) -> None:
     txn.tokens.change(row.name, ended=reason, ended_at_ms=txn.now_ms)
     txn.emit("TokenEnded", row.name, scope=row.scope, peer=row.peer, reason=reason)
 
 
-def on_due(txn: Txn, row: Token) -> None:
+def handle_token_deadline(txn: Txn, row: Token) -> None:
     """Expire a valid token, or delete an invalid token at the end of its retention period."""
     if row.ended:
         txn.tokens.delete(row.name)
     else:
-        _end(txn, row, "expired")
+        _invalidate_token(txn, row, "expired")

@@ -91,12 +91,12 @@ def unwrap_command(command: Command) -> Effect:
     return command
 
 
-def level_of(command: Command) -> int:
+def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
     return FEATURE_LEVELS.get(type(unwrap_command(command)), 1)
 
 
-def kind_of(command: Command) -> str:
+def command_wire_name(command: Command) -> str:
     """Return the command's name in the wire format."""
     return str(command.__struct_config__.tag)
 
@@ -111,10 +111,10 @@ def decode_command(data: bytes) -> Command:
 
     Raises msgspec.ValidationError or msgspec.DecodeError with the field's path.
     """
-    return decoded(_decoder, data)
+    return decode_or_raise(_decoder, data)
 
 
-def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def decode_or_raise(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     """Decode bytes, raising a msgspec error for any kind of invalid input."""
     try:
         return decoder.decode(data)

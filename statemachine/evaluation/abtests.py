@@ -16,8 +16,8 @@ from statistics import NormalDist
 from msgspec import Struct
 
 from statemachine.evaluation import sprt
-from statemachine.evaluation.meetings import Record
-from statemachine.evaluation.samples import Sample, build_sample
+from statemachine.evaluation.meetings import PlanScoreboard
+from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.types import Format
 
 #: Elo differences are clamped to this magnitude.
@@ -26,7 +26,7 @@ MAX_ELO_DIFFERENCE = 2_000.0
 MIN_GAMES = 40
 
 
-class Difference(Struct, frozen=True):
+class EloDifference(Struct, frozen=True):
     """The first player's Elo advantage and the bounds of its confidence interval."""
 
     elo: float
@@ -36,7 +36,7 @@ class Difference(Struct, frozen=True):
     score: float
 
 
-class Verdict(Struct, frozen=True):
+class AbTestVerdict(Struct, frozen=True):
     """The current result of an A/B test. `winner` is empty unless one player has been shown to be stronger."""
 
     over: bool
@@ -45,14 +45,14 @@ class Verdict(Struct, frozen=True):
     text: str
 
 
-def first_player_sample(record: Record, name: str) -> Sample:
+def first_player_sample(record: PlanScoreboard, name: str) -> ScoreSample:
     """Return the results of the named match from the perspective of the plan's first player."""
     a, b = record.spec.players
     standing = record.sums(name, a, b)
     if standing is None:
-        return Sample()
+        return ScoreSample()
     sample = build_sample(standing.tally, standing.histogram)
-    return sample if standing.a == a else sample.flipped()
+    return sample if standing.a == a else sample.from_opponent_view()
 
 
 def critical_z_value(error: float) -> float:
@@ -60,7 +60,7 @@ def critical_z_value(error: float) -> float:
     return NormalDist().inv_cdf(1 - error / 2)
 
 
-def difference(sample: Sample, error: float) -> Difference:
+def estimate_elo_difference(sample: ScoreSample, error: float) -> EloDifference:
     """Estimate the Elo difference, with an interval at confidence level 1 - `error`."""
     # Add half a win and half a loss, so that a perfect score still has a nonzero variance.
     weights = [*sample.scores, (0.0, 0.5), (1.0, 0.5)]
@@ -69,7 +69,7 @@ def difference(sample: Sample, error: float) -> Difference:
     variance = sum(w * (share - mean) ** 2 for share, w in weights) / total
     half_width = critical_z_value(error) * math.sqrt(variance / total + sample.doubt)
     score = sample.mean
-    return Difference(
+    return EloDifference(
         score_to_elo(score, sample),
         score_to_elo(mean - half_width, sample),
         score_to_elo(mean + half_width, sample),
@@ -77,38 +77,38 @@ def difference(sample: Sample, error: float) -> Difference:
     )
 
 
-def score_to_elo(score: float, sample: Sample) -> float:
+def score_to_elo(score: float, sample: ScoreSample) -> float:
     """Return the Elo difference at which `score` is the expected score, given the sample's seat distribution."""
     low, high = -MAX_ELO_DIFFERENCE, MAX_ELO_DIFFERENCE
     for _ in range(40):
         middle = (low + high) / 2
-        if sample.expected(middle) < score:
+        if sample.expected_score(middle) < score:
             low = middle
         else:
             high = middle
     return (low + high) / 2
 
 
-def judge(record: Record, sample: Sample, games: int) -> Verdict:
+def decide_ab_test(record: PlanScoreboard, sample: ScoreSample, games: int) -> AbTestVerdict:
     """Decide whether the A/B test is finished and which player won."""
     spec = record.spec
     error = spec.error_milli / 1000
-    estimate = difference(sample, error)
+    estimate = estimate_elo_difference(sample, error)
     a, b = spec.players
     if spec.format is Format.FIXED:
         if games < spec.games:
-            return Verdict(False, "", f"{games} of {spec.games} games played")
+            return AbTestVerdict(False, "", f"{games} of {spec.games} games played")
         winner = a if estimate.low > 0 else b if estimate.high < 0 else ""
-        return Verdict(True, winner, "" if winner else "no significant difference was found")
+        return AbTestVerdict(True, winner, "" if winner else "no significant difference was found")
     if games < min(MIN_GAMES, spec.games):
-        return Verdict(False, "", f"{games} of at least {min(MIN_GAMES, spec.games)} games played")
+        return AbTestVerdict(False, "", f"{games} of at least {min(MIN_GAMES, spec.games)} games played")
     accept_bound, reject_bound = math.log((1 - error) / (error / 2)), math.log(error / (1 - error / 2))
-    ratios = [sprt.llr(side, 0, spec.elo) for side in (sample, sample.flipped())]
+    ratios = [sprt.log_likelihood_ratio(side, 0, spec.elo) for side in (sample, sample.from_opponent_view())]
     for player, ratio in zip((a, b), ratios, strict=True):
         if ratio >= accept_bound:
-            return Verdict(True, player, "")
+            return AbTestVerdict(True, player, "")
     if max(ratios) <= reject_bound:
-        return Verdict(True, "", f"neither player is stronger by {spec.elo} Elo")
+        return AbTestVerdict(True, "", f"neither player is stronger by {spec.elo} Elo")
     if games >= spec.games:
-        return Verdict(True, "", f"inconclusive after {games} games")
-    return Verdict(False, "", f"undecided after {games} of at most {spec.games} games")
+        return AbTestVerdict(True, "", f"inconclusive after {games} games")
+    return AbTestVerdict(False, "", f"undecided after {games} of at most {spec.games} games")

@@ -6,7 +6,7 @@ number of players is not a power of two, the top seeds get a bye in the first ro
 
 from __future__ import annotations
 
-from statemachine.evaluation.meetings import NOBODY, Meeting, PlanReading, Record
+from statemachine.evaluation.meetings import NOBODY, MatchState, PlanScoreboard, PlanState
 
 Side = str | None
 
@@ -23,9 +23,9 @@ def bracket_order(players: tuple[str, ...]) -> list[str]:
 class _Bracket:
     """The matches of a bracket, in dependency order."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: PlanScoreboard) -> None:
         self.record = record
-        self.meetings: list[Meeting] = []
+        self.meetings: list[MatchState] = []
         #: The round in which each eliminated player was knocked out.
         self.out: dict[str, int] = {}
         self.rounds = 0
@@ -49,13 +49,13 @@ class _Bracket:
                 self.out[losers[-1]] = self.rounds
         return winners, losers
 
-    def reading(self, winner: Side) -> PlanReading:
+    def reading(self, winner: Side) -> PlanState:
         reached = {player: self.out.get(player, self.rounds + 1) for player in self.record.spec.players}
         table = self.record.table(self.meetings, reached)
-        return PlanReading(tuple(self.meetings), table, winner is not None, winner or "")
+        return PlanState(tuple(self.meetings), table, winner is not None, winner or "")
 
 
-def read_single_elimination(record: Record) -> PlanReading:
+def read_single_elimination(record: PlanScoreboard) -> PlanState:
     bracket = _Bracket(record)
     sides: list[Side] = [*bracket_order(record.spec.players)]
     while len(sides) > 1:
@@ -63,7 +63,7 @@ def read_single_elimination(record: Record) -> PlanReading:
     return bracket.reading(sides[0])
 
 
-def read_double_elimination(record: Record) -> PlanReading:
+def read_double_elimination(record: PlanScoreboard) -> PlanState:
     """Compute the bracket. Upper-bracket losers drop to the lower bracket, whose winner must win the final twice."""
     bracket = _Bracket(record)
     upper, upper_losers = bracket.play("upper-1", [*bracket_order(record.spec.players)], last=False)

@@ -24,13 +24,13 @@ from itertools import combinations
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from statemachine.models.registry import model_of, promoting_gauntlet
+from statemachine.models.registry import participant_model_digest, promoting_gauntlet
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.matches import PairStanding, pair_key
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
-from statemachine.tallies import ConfigResults, added, total_games, wins_draws_losses
+from statemachine.tallies import ConfigResults, add_match_to_standing, total_games, wins_draws_losses
 from statemachine.types import MatchResult
 
 #: Elo points per unit of log strength (natural logarithm).
@@ -53,7 +53,7 @@ RECORDED_RATING_LEVEL = 4
 def config_results(state: State, config: str) -> ConfigResults:
     """Return the pairwise results and models of a config and its branches, cached until one of those rows changes."""
     index = state.index
-    game = index.game_of(config)
+    game = index.root_config(config)
     table = index.rated.get(game)
     if table is None:
         standings = index.standings.get(game, {})
@@ -65,11 +65,11 @@ def config_results(state: State, config: str) -> ConfigResults:
         rows = tuple([row for row in standings.values() if row.tally])
         keys = (game, *index.branches.get(game, ()))
         models = {digest: state.models[digest] for key in keys for _, digest in index.models.get(key, ())}
-        table = index.rated[game] = ConfigResults(game, rows, models, promoting_games(state, models.values()))
+        table = index.rated[game] = ConfigResults(game, rows, models, promotion_match_results(state, models.values()))
     return table if config == game else replace(table, config=config)
 
 
-def promoting_games(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
+def promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
     """Return the results of the gauntlets that promoted these models, keyed by player pair."""
     results = {}
     for model in models:
@@ -77,7 +77,7 @@ def promoting_games(state: State, models: Iterable[Model]) -> dict[str, MatchRes
         if gauntlet is not None:
             opponent = gauntlet.spec.opponent
             candidate = f"{model.digest}@{opponent.partition('@')[2]}"
-            results[pair_key(state.index.game_of(model.config), candidate, opponent)] = MatchResult(
+            results[pair_key(state.index.root_config(model.config), candidate, opponent)] = MatchResult(
                 candidate, opponent, gauntlet.tally, gauntlet.histogram
             )
     return results
@@ -91,7 +91,7 @@ def without_promoting_games(standing: PairStanding, promoting: Mapping[str, Matc
     games = promoting.get(pair_key(standing.config, standing.a, standing.b))
     if games is None:
         return standing
-    remainder = added(standing, games, -1)
+    remainder = add_match_to_standing(standing, games, -1)
     # Below feature level 2, a match that is voided after the verdict remains in its gauntlet's totals.
     is_consistent = all(min(t.wins_a, t.wins_b, t.draws) >= 0 for t in remainder.tally)
     return remainder if is_consistent and total_games(remainder.tally) >= IMPARTIAL_GAMES else standing
@@ -112,13 +112,15 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
     standings = [without_promoting_games(entry, table.promoting) for entry in table.standings]
     names = sorted({n for entry in standings for n in (entry.a, entry.b)})
     indices = {name: k for k, name in enumerate(names)}
-    meetings = list(_meetings(standings, indices))
-    theta, errors, anchored = rate(len(names), meetings, {indices[n]: e for n, e in pinned.items() if n in indices})
-    totals = _totals(standings)
+    meetings = list(_pair_game_counts(standings, indices))
+    theta, errors, anchored = fit_elo_ratings(
+        len(names), meetings, {indices[n]: e for n, e in pinned.items() if n in indices}
+    )
+    totals = _player_totals(standings)
     rows = []
     for name, k in indices.items():
         wins, losses, draws = totals[name]
-        digest = _trained_model(name)
+        digest = _participant_model_digest(name)
         entry = table.models.get(digest)
         if entry is not None and entry.config != table.config != "":
             continue
@@ -140,7 +142,7 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
     return sorted(rows, key=lambda r: (-r.elo, r.participant))
 
 
-def target_reached(state: State, key: str) -> str:
+def target_reached_reason(state: State, key: str) -> str:
     """Explain why a config needs no more self-play; return "" while its champion is unrated or below the target."""
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:
@@ -162,7 +164,7 @@ def recorded_rating(state: State, key: str) -> int | None:
 
 def anchored_rating(model: str, table: ConfigResults) -> int | None:
     """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
-    ranked = models_among(rankings(replace(table, config="")))
+    ranked = best_ranking_per_model(rankings(replace(table, config="")))
     return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
@@ -171,14 +173,14 @@ def _cached_rating(model: str, standings: tuple[PairStanding, ...]) -> int | Non
     return anchored_rating(model, ConfigResults("", standings, {}))
 
 
-def rate(
+def fit_elo_ratings(
     n: int, meetings: Sequence[_PairGames], pinned: Mapping[int, float]
 ) -> tuple[list[float], list[float], list[bool]]:
     """Return the maximum-likelihood Elo, standard error and anchored flag of each of `n` players."""
     elo = [0.0] * n
     errors = [0.0] * n
     anchored = [False] * n
-    for component in _components(n, meetings):
+    for component in _connected_components(n, meetings):
         members = set(component)
         component_meetings = [m for m in meetings if m.i in members]
         fixed = {k: pinned[k] / SCALE for k in component if k in pinned}
@@ -186,7 +188,7 @@ def rate(
         if centred:
             # Only rating differences are determined, so fix one player and then shift the set to its target mean.
             fixed = {component[0]: 0.0}
-        theta, factors = _newton(component, component_meetings, fixed)
+        theta, factors = _fit_by_newton_method(component, component_meetings, fixed)
         variance = _variances(factors)
         if centred:
             variance = _variances_about_mean(variance, factors, component)
@@ -206,13 +208,15 @@ def most_informative_pair(standings: Iterable[PairStanding], players: Sequence[s
     errors by w |C d|^2 / (1 + w d'C d), where C is the covariance matrix of the ratings.
     """
     indices = {name: k for k, name in enumerate(players)}
-    meetings = [*_meetings((row for row in standings if row.a in indices and row.b in indices), indices)]
+    meetings = [*_pair_game_counts((row for row in standings if row.a in indices and row.b in indices), indices)]
     meetings += [_PairGames(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
     fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices} or {0: 0.0}
-    theta, factors = _newton([*indices.values()], meetings, fixed)
+    theta, factors = _fit_by_newton_method([*indices.values()], meetings, fixed)
     free = [k for k in indices.values() if k not in fixed]
     zero = dict.fromkeys(indices.values(), 0.0)
-    columns = [zero | _solve(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero]
+    columns = [
+        zero | _solve_factorized(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero
+    ]
 
     def gain(pair: tuple[int, int]) -> float:
         i, j = pair
@@ -231,7 +235,7 @@ def expected_score(elo: float, part: float = 0.5) -> float:
     return odds / (odds + 1 - part)
 
 
-def _meetings(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
+def _pair_game_counts(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
     for standing in standings:
         i, j = indices[standing.a], indices[standing.b]
         for t in standing.tally:
@@ -240,7 +244,7 @@ def _meetings(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> 
         yield _PairGames(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
 
 
-def _totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
+def _player_totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
     totals: dict[str, tuple[int, int, int]] = {}
     for row in standings:
         won, drawn, lost = wins_draws_losses(row.tally)
@@ -250,7 +254,7 @@ def _totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]
     return totals
 
 
-def _components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
+def _connected_components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
     """Return the connected components of the graph of games, each with its players in ascending order."""
     root = list(range(n))
 
@@ -269,7 +273,7 @@ def _components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
     return list(components.values())
 
 
-def _newton(
+def _fit_by_newton_method(
     component: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     """Return the log strengths, and the factorized information matrix of the players whose ratings are not fixed.
@@ -350,7 +354,7 @@ def _fit_core(
                 for k, other in ((m.i, m.j), (m.j, m.i)):
                     information[k][other] = information[k].get(other, 0.0) - weight
         factors = _factorize(information)
-        step = _solve(factors, gradient)
+        step = _solve_factorized(factors, gradient)
         longest = max((abs(s) for s in step.values()), default=0.0)
         scale = min(1.0, STEP_LIMIT / longest) if longest else 1.0
         for k, s in step.items():
@@ -390,7 +394,7 @@ def _factorize(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     return factors
 
 
-def _solve(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
+def _solve_factorized(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
     """Solve the factorized system for one right-hand side."""
     solution = dict(right)
     for k, _, multipliers in factors:
@@ -427,27 +431,28 @@ def _variances_about_mean(
 
     For covariance matrix C, the result is C[k, k] - 2 mean(C[k]) + mean(C), regardless of which player was fixed.
     """
-    covariance_with_mean = _solve(factors, dict.fromkeys(variances, 1 / len(component)))
+    covariance_with_mean = _solve_factorized(factors, dict.fromkeys(variances, 1 / len(component)))
     mean_variance = sum(covariance_with_mean.values()) / len(component)
     return {k: variances.get(k, 0.0) - 2 * covariance_with_mean.get(k, 0.0) + mean_variance for k in component}
 
 
-def _trained_model(participant: str) -> str:
+def _participant_model_digest(participant: str) -> str:
     """Return the digest of a participant's model, or "" for a baseline or for heuristic weights."""
-    return "" if participant.endswith(f"@{HEURISTIC}") else model_of(participant)
+    return "" if participant.endswith(f"@{HEURISTIC}") else participant_model_digest(participant)
 
 
-def models_among(ranks: Iterable[Ranking]) -> list[Ranking]:
+def best_ranking_per_model(ranks: Iterable[Ranking]) -> list[Ranking]:
     """Return one ranking per model, preferring anchored rankings and then the ranking with the most games.
 
     A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
     """
     by_model = {
-        _trained_model(row.participant): row for row in sorted(ranks, key=lambda row: (row.anchored, row.games))
+        _participant_model_digest(row.participant): row
+        for row in sorted(ranks, key=lambda row: (row.anchored, row.games))
     }
     return [row for digest, row in by_model.items() if digest]
 
 
-def champion_among(ranks: Iterable[Ranking]) -> Ranking | None:
-    """Return the champion's ranking as chosen by `models_among`, or None."""
-    return next((row for row in models_among(ranks) if row.status == ModelStatus.CHAMPION), None)
+def find_champion_ranking(ranks: Iterable[Ranking]) -> Ranking | None:
+    """Return the champion's ranking as chosen by `best_ranking_per_model`, or None."""
+    return next((row for row in best_ranking_per_model(ranks) if row.status == ModelStatus.CHAMPION), None)

@@ -16,11 +16,16 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
-from statemachine.models.registry import model_of, note_failed_test, promoting_gauntlet, reject_candidate
+from statemachine.models.registry import (
+    note_failed_test,
+    participant_model_digest,
+    promoting_gauntlet,
+    reject_candidate,
+)
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
 from statemachine.state import State, Txn
-from statemachine.tallies import flipped, sum_histograms, sum_tallies, total_games, wins_draws_losses
+from statemachine.tallies import sum_histograms, sum_tallies, swap_player_sides, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
@@ -39,7 +44,7 @@ def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
     model = txn.models.require(cmd.candidate)
     if model.config != cmd.config:
         raise Refused(Code.INVALID, f"model {cmd.candidate[:12]} belongs to config {model.config}, not {cmd.config}")
-    if model_of(cmd.opponent) == cmd.candidate:
+    if participant_model_digest(cmd.opponent) == cmd.candidate:
         raise Refused(Code.INVALID, f"model {cmd.candidate[:12]} cannot be tested against itself")
     if cmd.elo1 <= cmd.elo0 or cmd.cap_games < cmd.floor_games:
         raise Refused(
@@ -52,7 +57,7 @@ def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
     return {"gauntlet": cmd.gauntlet, "status": GauntletStatus.RUNNING}
 
 
-def count_match(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool:
+def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool:
     """Add a match to its gauntlet, or subtract it if `sign` is -1. Return whether the gauntlet was updated.
 
     Games that finish after the verdict count only toward ratings. Voiding games does not change an existing verdict.
@@ -63,8 +68,8 @@ def count_match(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool
     if gauntlet is None or not (gauntlet.status is GauntletStatus.RUNNING or is_correction):
         return False
     spec = gauntlet.spec
-    candidate_result = result if model_of(result.a) == spec.candidate else flipped(result)
-    if model_of(candidate_result.a) != spec.candidate:
+    candidate_result = result if participant_model_digest(result.a) == spec.candidate else swap_player_sides(result)
+    if participant_model_digest(candidate_result.a) != spec.candidate:
         raise Refused(Code.INVALID, f"gauntlet {name!r} tests {spec.candidate[:12]}, which did not play in this match")
     if candidate_result.b == spec.opponent:
         tally, histogram = (
@@ -79,7 +84,7 @@ def count_match(txn: Txn, name: str, result: MatchResult, sign: int = 1) -> bool
     return True
 
 
-def conclude(txn: Txn, cmd: ConcludeGauntlet) -> str:
+def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     gauntlet = txn.gauntlets.require(cmd.gauntlet)
     if cmd.verdict not in VERDICTS:
         raise Refused(Code.INVALID, f"invalid verdict {cmd.verdict!r}; expected one of {', '.join(sorted(VERDICTS))}")
@@ -110,7 +115,7 @@ def conclude(txn: Txn, cmd: ConcludeGauntlet) -> str:
     if txn.cluster.feature_level < 2:
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
-    elif model_of(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):
+    elif participant_model_digest(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):
         _apply_verdict(txn, gauntlet, verdict, cmd.evidence)
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
@@ -131,7 +136,7 @@ def _apply_verdict(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, eviden
             reject_candidate(txn, spec.candidate, replace(evidence, note=score))
 
 
-def resume(txn: Txn, cmd: ResumeGauntlet) -> bool:
+def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
     """Resume an inconclusive gauntlet. Return False if it is already running."""
     gauntlet = txn.gauntlets.require(cmd.gauntlet)
     if gauntlet.status is GauntletStatus.RUNNING:

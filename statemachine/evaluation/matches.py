@@ -10,11 +10,11 @@ from msgspec import UNSET, UnsetType
 
 from statemachine.commands.matches import RecordMatch
 from statemachine.errors import Code, Refused
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC, Artifact
 from statemachine.schema.matches import InPlan, Match, PairStanding, pair_key
 from statemachine.state import Txn
-from statemachine.tallies import added, total_games, wins_draws_losses
+from statemachine.tallies import add_match_to_standing, total_games, wins_draws_losses
 from statemachine.types import MatchResult
 
 
@@ -35,11 +35,11 @@ def add_match(
     """Record a match. Repeating an identical result is idempotent; a different result for the same ID is refused."""
     existing = txn.matches.get(match)
     if existing is not None:
-        if existing.result == result and existing.config == txn.state.index.game_of(config):
+        if existing.result == result and existing.config == txn.state.index.root_config(config):
             return {"match": match, "repeat": True}
         raise Refused(Code.CONFLICT, f"match {match!r} is already recorded with different results; void it first")
     check_match(txn, config, result)
-    game = txn.state.index.game_of(config)
+    game = txn.state.index.root_config(config)
     txn.matches.put(match, Match(match, game, result, txn.now_ms, peer, gauntlet, counted=counted))
     _add_to_standing(txn, game, result, 1)
     return {"match": match}
@@ -68,11 +68,11 @@ def check_match(txn: Txn, config: str, result: MatchResult) -> None:
 
 def check_participant(txn: Txn, config: str, participant: str) -> None:
     """Refuse a participant whose model is unknown or belongs to another config."""
-    digest = model_of(participant)
+    digest = participant_model_digest(participant)
     model = txn.models.get(digest) or _heuristic_weights(txn, digest) if digest else None
     if digest and model is None:
         raise Refused(Code.NOT_FOUND, f"participant {participant[:20]} refers to a model that is not registered")
-    game_of = txn.state.index.game_of
+    game_of = txn.state.index.root_config
     if model is not None and game_of(model.config) != game_of(config):
         raise Refused(
             Code.INVALID,
@@ -100,5 +100,5 @@ def _add_to_standing(txn: Txn, config: str, result: MatchResult, sign: int) -> N
     if standing.matches + sign == 0:
         txn.standings.delete(key)
         return
-    standing = added(standing, result, sign)
+    standing = add_match_to_standing(standing, result, sign)
     txn.standings.change(key, tally=standing.tally, histogram=standing.histogram, matches=standing.matches)

@@ -28,7 +28,7 @@ TIE_GAMES = 2
 NOT_PLAYED = "not played"
 
 
-class Meeting(Struct, frozen=True):
+class MatchState(Struct, frozen=True):
     """The current state of a match. A side is None while it depends on an unfinished match."""
 
     name: str
@@ -53,7 +53,7 @@ class Meeting(Struct, frozen=True):
         return (self.b if self.winner == self.a else self.a) or NOBODY
 
 
-class Line(Struct, frozen=True):
+class StandingsRow(Struct, frozen=True):
     """One player's row in the standings. Points are in half points, so a draw is worth 1."""
 
     player: str
@@ -72,22 +72,22 @@ class Line(Struct, frozen=True):
     note: str = ""
 
 
-class PlanReading(Struct, frozen=True):
+class PlanState(Struct, frozen=True):
     """The current state of a plan. `winner` is empty if the plan is unfinished or first place is shared."""
 
-    meetings: tuple[Meeting, ...]
-    table: tuple[Line, ...]
+    meetings: tuple[MatchState, ...]
+    table: tuple[StandingsRow, ...]
     over: bool
     winner: str = ""
 
 
-def sole_leader(table: Iterable[Line]) -> str:
+def sole_leader(table: Iterable[StandingsRow]) -> str:
     """Return the sole player in first place, or "" if first place is shared."""
     leaders = [line.player for line in table if line.place == 1]
     return leaders[0] if len(leaders) == 1 else ""
 
 
-class Record:
+class PlanScoreboard:
     """Computes the state of a plan's matches from the recorded results and forfeits."""
 
     def __init__(self, plan: Plan, results: Results) -> None:
@@ -98,18 +98,18 @@ class Record:
         self.out = {row.player: row.reason or NOT_PLAYED for row in plan.forfeits if row.player}
         self._unplayed = {row.meeting: row.reason or NOT_PLAYED for row in plan.forfeits if not row.player}
 
-    def meeting(self, name: str, number: int, a: str | None, b: str | None) -> Meeting:
+    def meeting(self, name: str, number: int, a: str | None, b: str | None) -> MatchState:
         """Return the state of a match in round `number`. In a bracket, a finished match always has a winner."""
         if a is None or b is None:
-            return Meeting(name, number, a, b)
+            return MatchState(name, number, a, b)
         if NOBODY in (a, b):
-            return Meeting(name, number, a, b, over=True, winner=a or b, note="no opponent")
+            return MatchState(name, number, a, b, over=True, winner=a or b, note="no opponent")
         won, drawn, lost = self.score(name, a, b)
         points_a, points_b, games = 2 * won + drawn, 2 * lost + drawn, won + lost + drawn
         required_games, decisive = self.spec.games, self.spec.format in BRACKETS
 
-        def ended(winner: str, note: str = "") -> Meeting:
-            return Meeting(name, number, a, b, points_a, points_b, games, 0, True, winner, note)
+        def ended(winner: str, note: str = "") -> MatchState:
+            return MatchState(name, number, a, b, points_a, points_b, games, 0, True, winner, note)
 
         def first() -> str:
             return min(a, b, key=self.seeds.__getitem__) if decisive else ""
@@ -127,13 +127,13 @@ class Record:
             return ended(b if withdrawn[0] == a else a, self.out[withdrawn[0]])
         if withdrawn or name in self._unplayed:
             return ended(first(), self.out[a] if withdrawn else self._unplayed[name])
-        return Meeting(name, number, a, b, points_a, points_b, games, required_games - games)
+        return MatchState(name, number, a, b, points_a, points_b, games, required_games - games)
 
     def sums(self, name: str, a: str, b: str) -> PairStanding | None:
         """Return the recorded totals of two players in the named match, if any."""
         return self.results.get((name, a, b) if a < b else (name, b, a))
 
-    def has_games(self, name: str, a: str, b: str) -> bool:
+    def has_required_games(self, name: str, a: str, b: str) -> bool:
         """Return whether a match has all its required games. This is faster than calling `meeting`."""
         standing = self.sums(name, a, b)
         return standing is not None and total_games(standing.tally) >= self.spec.games
@@ -146,7 +146,9 @@ class Record:
         score = wins_draws_losses(standing.tally)
         return score if a == standing.a else score[::-1]
 
-    def table(self, meetings: Iterable[Meeting], reached: Mapping[str, int] | None = None) -> tuple[Line, ...]:
+    def table(
+        self, meetings: Iterable[MatchState], reached: Mapping[str, int] | None = None
+    ) -> tuple[StandingsRow, ...]:
         """Return the standings, best first. In a bracket, `reached` (each player's last round) sets the places."""
         counts = {player: [0, 0, 0, 0, 0] for player in self.spec.players}
         opponents_played: dict[str, list[str]] = {player: [] for player in counts}
@@ -187,6 +189,8 @@ class Record:
             note = self.out.get(player, "")
             player_points = points[player]
             lines.append(
-                Line(player, place, won, drawn, lost, player_points, opponents[player], game_points, games, note)
+                StandingsRow(
+                    player, place, won, drawn, lost, player_points, opponents[player], game_points, games, note
+                )
             )
         return tuple(lines)

@@ -51,19 +51,19 @@ class _Matching:
                 if self._met(current, neighbor) or self._base[current] == self._base[neighbor]:
                     continue
                 if neighbor in reached:
-                    for inner in self._contract(current, neighbor):
+                    for inner in self._contract_blossom(current, neighbor):
                         if inner not in reached:
                             reached[inner] = None
                             queue.append(inner)
                 elif neighbor not in self._before:
                     self._before[neighbor] = current
                     if neighbor not in self.partners:
-                        self._change_partners(neighbor)
+                        self._flip_augmenting_path(neighbor)
                         return
                     reached[self.partners[neighbor]] = None
                     queue.append(self.partners[neighbor])
 
-    def _change_partners(self, last: str | None) -> None:
+    def _flip_augmenting_path(self, last: str | None) -> None:
         """Flip the matching along the augmenting path that ends at `last`."""
         while last is not None:
             predecessor = self._before[last]
@@ -71,7 +71,7 @@ class _Matching:
             self.pair(predecessor, last)
             last = former_partner
 
-    def _contract(self, a: str, b: str) -> list[str]:
+    def _contract_blossom(self, a: str, b: str) -> list[str]:
         """Contract the blossom formed by the edge between `a` and `b`, and return its members."""
         common_base = self._common_base(a, b)
         blossom_bases: set[str] = set()

@@ -15,7 +15,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import matches
-from statemachine.evaluation.meetings import Record
+from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
 from statemachine.state import Txn
@@ -83,10 +83,10 @@ def _validate_result(txn: Txn, plan: Plan, meeting: str, result: MatchResult) ->
             f"match {meeting} of plan {spec.plan!r} has a game group size of {len(existing.histogram) // 2}, "
             f"but this result has a group size of {len(result.histogram) // 2}",
         )
-    return not Record(plan, standings).meeting(meeting, 0, a, b).over
+    return not PlanScoreboard(plan, standings).meeting(meeting, 0, a, b).over
 
 
-def counted(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
+def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
     """Return the plan and match that an evaluation counts toward, or UNSET if there is none.
 
     Games that finish after their match or plan count only toward ratings.
@@ -103,7 +103,7 @@ def counted(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
     return InPlan(spec.gauntlet, meeting)
 
 
-def record(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
+def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:
@@ -114,7 +114,7 @@ def record(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     return matches.add_match(txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan)
 
 
-def forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
+def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     """Record that a match cannot be played. Return False if the forfeit is already recorded."""
     plan = _require_running(txn, cmd.plan)
     if cmd.player and cmd.player not in plan.spec.players:
@@ -130,7 +130,7 @@ def forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     return True
 
 
-def end(txn: Txn, cmd: EndPlan) -> str:
+def end_plan(txn: Txn, cmd: EndPlan) -> str:
     """Finish a plan and keep its recorded results."""
     if cmd.status not in FINAL_STATUSES:
         raise Refused(

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from statemachine.evaluation import brackets, rounds
-from statemachine.evaluation.abtests import first_player_sample, judge
-from statemachine.evaluation.meetings import Meeting, PlanReading, Record, Results
+from statemachine.evaluation.abtests import decide_ab_test, first_player_sample
+from statemachine.evaluation.meetings import MatchState, PlanScoreboard, PlanState, Results
 from statemachine.evaluation.plans import TESTS
 from statemachine.schema.plans import Plan
 from statemachine.state import State
@@ -17,11 +17,11 @@ from statemachine.types import Format
 #: Name of the single match in an A/B test.
 TEST = "test"
 
-_READ: Mapping[Format, Callable[[Record], PlanReading]] = {
+_READ: Mapping[Format, Callable[[PlanScoreboard], PlanState]] = {
     Format.ROUND_ROBIN: rounds.read_round_robin,
     Format.SINGLE_ELIMINATION: brackets.read_single_elimination,
     Format.DOUBLE_ELIMINATION: brackets.read_double_elimination,
-    Format.SWISS: rounds.read_swiss,
+    Format.SWISS: rounds.compute_swiss_state,
 }
 
 
@@ -30,28 +30,28 @@ def plan_results(state: State, plan: str) -> Results:
     return state.index.meetings.get(plan, {})
 
 
-def read(plan: Plan, results: Results) -> PlanReading:
+def read(plan: Plan, results: Results) -> PlanState:
     """Return a plan's matches, its standings, and whether it is finished."""
-    record = Record(plan, results)
+    record = PlanScoreboard(plan, results)
     if plan.spec.format in TESTS:
-        return _read_test(record)
+        return _ab_test_state(record)
     return _READ[plan.spec.format](record)
 
 
-def next_meetings(plan: Plan, results: Results) -> list[Meeting]:
+def playable_matches(plan: Plan, results: Results) -> list[MatchState]:
     """Return the matches that can be played now. No player appears in more than one."""
     if plan.spec.format is Format.ROUND_ROBIN:
-        return [*rounds.due(Record(plan, results))]
+        return [*rounds.playable_round_robin_matches(PlanScoreboard(plan, results))]
     return [meeting for meeting in read(plan, results).meetings if meeting.missing]
 
 
-def _read_test(record: Record) -> PlanReading:
+def _ab_test_state(record: PlanScoreboard) -> PlanState:
     a, b = record.spec.players
     meeting = record.meeting(TEST, 1, a, b)
     if meeting.note:
         # The match was forfeited.
-        return PlanReading((meeting,), record.table((meeting,)), over=True, winner=meeting.winner)
-    verdict = judge(record, first_player_sample(record, TEST), meeting.games)
+        return PlanState((meeting,), record.table((meeting,)), over=True, winner=meeting.winner)
+    verdict = decide_ab_test(record, first_player_sample(record, TEST), meeting.games)
     missing = 0 if verdict.over else meeting.missing
     meeting = replace(meeting, over=verdict.over, winner=verdict.winner, missing=missing, note=verdict.text)
-    return PlanReading((meeting,), record.table((meeting,)), verdict.over, verdict.winner)
+    return PlanState((meeting,), record.table((meeting,)), verdict.over, verdict.winner)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 
-from statemachine.evaluation.meetings import NOBODY, Line, Meeting, PlanReading, Record, sole_leader
+from statemachine.evaluation.meetings import NOBODY, MatchState, PlanScoreboard, PlanState, StandingsRow, sole_leader
 from statemachine.evaluation.pairing import Pair, minimize_rematches
 
 
@@ -29,12 +29,12 @@ def round_robin(players: tuple[str, ...]) -> Iterator[tuple[str, int, str, str]]
         wheel.insert(1, wheel.pop())
 
 
-def due(record: Record) -> Iterator[Meeting]:
+def playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]:
     """Yield the round-robin matches that can be played now. A player must finish one match before starting the next."""
     players = record.spec.players
     busy: set[str] = set()
     for name, number, a, b in round_robin(players):
-        if record.has_games(name, a, b) or (meeting := record.meeting(name, number, a, b)).over:
+        if record.has_required_games(name, a, b) or (meeting := record.meeting(name, number, a, b)).over:
             continue
         if a not in busy and b not in busy:
             yield meeting
@@ -43,36 +43,36 @@ def due(record: Record) -> Iterator[Meeting]:
             return
 
 
-def read_round_robin(record: Record) -> PlanReading:
+def read_round_robin(record: PlanScoreboard) -> PlanState:
     meetings = tuple(record.meeting(*pairing) for pairing in round_robin(record.spec.players))
     table = record.table(meetings)
     over = all(meeting.over for meeting in meetings)
-    return PlanReading(meetings, table, over, sole_leader(table) if over else "")
+    return PlanState(meetings, table, over, sole_leader(table) if over else "")
 
 
-def swiss_rounds(players: int) -> int:
+def swiss_round_count(players: int) -> int:
     """Return the number of rounds after which at most one player has won every match."""
     return (players - 1).bit_length()
 
 
-def read_swiss(record: Record) -> PlanReading:
+def compute_swiss_state(record: PlanScoreboard) -> PlanState:
     """Compute a Swiss tournament, in which each round pairs players with similar scores that have not yet met."""
     players = record.spec.players
-    rounds = min(record.spec.rounds or swiss_rounds(len(players)), len(players) - 1 + len(players) % 2)
-    meetings: list[Meeting] = []
+    rounds = min(record.spec.rounds or swiss_round_count(len(players)), len(players) - 1 + len(players) % 2)
+    meetings: list[MatchState] = []
     for number in range(1, rounds + 1):
         pairs = _pair_round(record, number, meetings)
         meetings += [record.meeting(f"{number}.{table}", number, a, b) for table, (a, b) in enumerate(pairs, 1)]
         if not all(meeting.over for meeting in meetings[-len(pairs) :]):
-            return PlanReading(tuple(meetings), record.table(meetings), over=False)
+            return PlanState(tuple(meetings), record.table(meetings), over=False)
     table = record.table(meetings)
-    return PlanReading(tuple(meetings), table, over=True, winner=sole_leader(table))
+    return PlanState(tuple(meetings), table, over=True, winner=sole_leader(table))
 
 
-def _pair_round(record: Record, number: int, previous_meetings: list[Meeting]) -> list[Pair]:
+def _pair_round(record: PlanScoreboard, number: int, previous_meetings: list[MatchState]) -> list[Pair]:
     """Return the pairings for round `number`, avoiding rematches where possible."""
     pair_counts = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
-    pairs = _pair(record.table(previous_meetings), pair_counts)
+    pairs = _pair_by_score(record.table(previous_meetings), pair_counts)
     if not any(pair_counts[frozenset(pair)] for pair in pairs):
         return pairs
     improved_pairs = minimize_rematches(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
@@ -83,7 +83,7 @@ def _pair_round(record: Record, number: int, previous_meetings: list[Meeting]) -
     return pairs if any(record.sums(*match) is not None for match in replaced_matches) else improved_pairs
 
 
-def _pair(table: tuple[Line, ...], pair_counts: Counter[frozenset[str | None]]) -> list[Pair]:
+def _pair_by_score(table: tuple[StandingsRow, ...], pair_counts: Counter[frozenset[str | None]]) -> list[Pair]:
     """Pair players with similar scores. Any bye goes to the lowest-ranked of the players with the fewest byes."""
     bye_player = NOBODY
     if len(table) % 2:

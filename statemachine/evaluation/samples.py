@@ -19,7 +19,7 @@ from statemachine.tallies import total_games
 from statemachine.types import Tally
 
 
-class Sample(Struct, frozen=True):
+class ScoreSample(Struct, frozen=True):
     """One side's results, per game group (one opening with all seat rotations) or per game."""
 
     #: (score, frequency) pairs in ascending order. Scores are fractions of the points, from 0 to 1 inclusive.
@@ -38,32 +38,32 @@ class Sample(Struct, frozen=True):
         """The mean score, or 0.5 if the sample is empty."""
         return sum(share * count for share, count in self.scores) / self.count if self.count else 0.5
 
-    def flipped(self) -> Sample:
+    def from_opponent_view(self) -> ScoreSample:
         """Return the same results from the opponent's perspective."""
         scores = tuple((1 - share, count) for share, count in reversed(self.scores))
-        return Sample(scores, tuple((1 - part, games) for part, games in self.seats), self.doubt)
+        return ScoreSample(scores, tuple((1 - part, games) for part, games in self.seats), self.doubt)
 
-    def against(self, equal: Sample) -> Sample:
+    def calibrated_against(self, equal: ScoreSample) -> ScoreSample:
         """Return this sample calibrated against `equal`, the results of an equally strong side."""
         mean = equal.mean
         variance = sum(count * (share - mean) ** 2 for share, count in equal.scores) / max(equal.count, 1)
-        return Sample(self.scores, ((mean, 1),), variance / max(equal.count, 1))
+        return ScoreSample(self.scores, ((mean, 1),), variance / max(equal.count, 1))
 
-    def expected(self, elo: float) -> float:
+    def expected_score(self, elo: float) -> float:
         """Return the expected score from these seats for a side that is `elo` points stronger."""
         return sum(expected_score(elo, part) * n for part, n in self.seats) / sum(n for _, n in self.seats)
 
 
-def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> Sample:
+def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> ScoreSample:
     """Build a sample of game groups if the histogram covers all games, or of individual games otherwise."""
     if not tally:
-        return Sample()
+        return ScoreSample()
     max_half_points = len(histogram) - 1
     if sum(histogram) * max_half_points == 2 * total_games(tally):
         # Within a group, each side plays the single seat as often as it plays all the remaining seats.
         seat_fraction = 1 / (tally[0].seats_a + tally[0].seats_b)
         groups = tuple((half_points / max_half_points, count) for half_points, count in enumerate(histogram))
-        return Sample(groups, ((seat_fraction, 1), (1 - seat_fraction, 1)))
+        return ScoreSample(groups, ((seat_fraction, 1), (1 - seat_fraction, 1)))
     seats = Counter[float]()
     scores = Counter({0.0: 0, 1.0: 0})
     for t in tally:
@@ -71,4 +71,4 @@ def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> Sample:
         seats[part] += t.games
         scores.update({0.0: t.wins_b, 1.0: t.wins_a})
         scores[part] += t.draws
-    return Sample(tuple(sorted(scores.items())), tuple(sorted(seats.items())))
+    return ScoreSample(tuple(sorted(scores.items())), tuple(sorted(seats.items())))

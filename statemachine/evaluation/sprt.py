@@ -21,7 +21,7 @@ import math
 from msgspec import Struct
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.evaluation.samples import Sample, build_sample
+from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
@@ -32,7 +32,7 @@ PRIOR = 1e-3
 MIN_VARIANCE = 1e-3
 
 
-class SprtReading(Struct, frozen=True):
+class SprtState(Struct, frozen=True):
     """The current state of an SPRT. `verdict` is empty while the test is undecided."""
 
     verdict: str
@@ -55,7 +55,7 @@ class SprtReading(Struct, frozen=True):
         )
 
 
-def llr(sample: Sample, elo0: float, elo1: float) -> float:
+def log_likelihood_ratio(sample: ScoreSample, elo0: float, elo1: float) -> float:
     """Return the log-likelihood ratio of one side's results."""
     if not sample.count:
         return 0.0
@@ -63,17 +63,17 @@ def llr(sample: Sample, elo0: float, elo1: float) -> float:
     total = sum(w for _, w in weights)
     mean = sum(w * share for share, w in weights) / total
     variance = max(sum(w * (share - mean) ** 2 for share, w in weights) / total, MIN_VARIANCE)
-    s0, s1 = sample.expected(elo0), sample.expected(elo1)
+    s0, s1 = sample.expected_score(elo0), sample.expected_score(elo1)
     return (s1 - s0) * (2 * mean - s0 - s1) / (2 * (variance / sample.count + sample.doubt))
 
 
-def bounds(spec: StartGauntlet) -> tuple[float, float]:
+def wald_bounds(spec: StartGauntlet) -> tuple[float, float]:
     """Return Wald's lower and upper bounds for the gauntlet's error rates."""
     alpha, beta = spec.alpha_milli / 1000, spec.beta_milli / 1000
     return math.log(beta / (1 - alpha)), math.log((1 - beta) / alpha)
 
 
-def evaluate(gauntlet: Gauntlet, equal: Sample | None = None) -> SprtReading:
+def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtState:
     """Return the current state of a gauntlet's SPRT. There is no verdict before `floor_games` games.
 
     If the seat assignment is unknown, `equal` holds the opponent's results against itself.
@@ -82,9 +82,9 @@ def evaluate(gauntlet: Gauntlet, equal: Sample | None = None) -> SprtReading:
     games = total_games(gauntlet.tally)
     sample = build_sample(gauntlet.tally, gauntlet.histogram)
     if equal is not None:
-        sample = sample.against(equal)
-    ratio = llr(sample, spec.elo0, spec.elo1)
-    lower, upper = bounds(spec)
+        sample = sample.calibrated_against(equal)
+    ratio = log_likelihood_ratio(sample, spec.elo0, spec.elo1)
+    lower, upper = wald_bounds(spec)
     verdict = ""
     if games >= spec.floor_games:
         if ratio >= upper:
@@ -93,4 +93,4 @@ def evaluate(gauntlet: Gauntlet, equal: Sample | None = None) -> SprtReading:
             verdict = str(GauntletStatus.REJECTED)
         elif games >= spec.cap_games:
             verdict = str(GauntletStatus.INCONCLUSIVE)
-    return SprtReading(verdict, games, sum(gauntlet.histogram), sample.mean, ratio, lower, upper)
+    return SprtState(verdict, games, sum(gauntlet.histogram), sample.mean, ratio, lower, upper)

@@ -16,7 +16,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
 
-def validations(state: State, config: str, digest: str) -> tuple[list[Work], str]:
+def validation_items(state: State, config: str, digest: str) -> tuple[list[Work], str]:
     """Return a model's validation work items, oldest first, and the ID for the next validation."""
     prefix = name = f"validation-{config}-{digest[:16]}"
     items: list[Work] = []
@@ -27,7 +27,7 @@ def validations(state: State, config: str, digest: str) -> tuple[list[Work], str
     return sorted(items, key=lambda item: item.seq), name
 
 
-class Untested(NamedTuple):
+class UntestedCandidate(NamedTuple):
     """A candidate model that has no verdict because its evaluation failed, with the time and reason of the failure."""
 
     at_ms: int
@@ -35,7 +35,7 @@ class Untested(NamedTuple):
     reason: str
 
 
-def untested(state: State, config: str, limit: int) -> Iterator[Untested]:
+def candidates_with_failed_evaluation(state: State, config: str, limit: int) -> Iterator[UntestedCandidate]:
     """Yield a config's candidate models whose evaluation failed, newest first.
 
     The search examines at most `limit` models and stops at the first model that has a verdict.
@@ -47,11 +47,11 @@ def untested(state: State, config: str, limit: int) -> Iterator[Untested]:
         if model.status is not ModelStatus.CANDIDATE:
             break
         if (failure := failed_tests_of(model)) is not None:
-            yield Untested(failure.at_ms, digest, failure.reason)
+            yield UntestedCandidate(failure.at_ms, digest, failure.reason)
         elif (validation := failed_validation(state, config, digest)) is not None and not _has_gauntlet_games(
             state, digest
         ):
-            yield Untested(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
+            yield UntestedCandidate(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
 
 
 def _has_gauntlet_games(state: State, digest: str) -> bool:
@@ -63,7 +63,7 @@ def failed_validation(state: State, config: str, digest: str) -> Work | None:
     """Return a candidate model's last finished validation if it failed. A retry may already be in progress."""
     if state.models[digest].status is not ModelStatus.CANDIDATE:
         return None
-    finished = [item for item in validations(state, config, digest)[0] if item.finished_at_ms]
+    finished = [item for item in validation_items(state, config, digest)[0] if item.finished_at_ms]
     return finished[-1] if finished and finished[-1].status is WorkStatus.FAILED else None
 
 

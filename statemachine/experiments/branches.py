@@ -60,14 +60,14 @@ def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
     if len(set(names)) < len(names):
         raise Refused(Code.INVALID, "branch names must be unique, but two of the requested branches have the same name")
     for spec in cmd.branches:
-        _start(txn, spec)
+        _start_branch(txn, spec)
     return {"branches": names}
 
 
-def _start(txn: Txn, spec: BranchSpec) -> None:
+def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     key, parent = spec.branch, spec.parent
     _config_with_overrides(txn, spec)
-    for problem in _problems(txn, spec):
+    for problem in _branch_spec_errors(txn, spec):
         raise Refused(Code.INVALID, f"branch {key!r}: {problem}")
     champion = "" if spec.anew else txn.state.index.champions.get(parent, "")
     if not champion and not spec.anew:
@@ -77,8 +77,10 @@ def _start(txn: Txn, spec: BranchSpec) -> None:
         )
     totals = usage.config_totals(txn, parent)
     spent = totals.spent or Spent()
-    untrained_games = totals.games_behind if spec.anew else totals.new_games
-    initial_totals = Totals(key, games_at_training=-untrained_games, spent=spent, games_before=totals.games_behind)
+    untrained_games = totals.champion_game_count if spec.anew else totals.untrained_game_count
+    initial_totals = Totals(
+        key, games_at_training=-untrained_games, spent=spent, games_before=totals.champion_game_count
+    )
     if not spec.anew:
         initial_totals = replace(initial_totals, generations=totals.generations)
     txn.totals.put(key, initial_totals)
@@ -86,7 +88,7 @@ def _start(txn: Txn, spec: BranchSpec) -> None:
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
-def _problems(txn: Txn, spec: BranchSpec) -> Iterator[str]:
+def _branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
     """Yield an error message for each problem with a branch's name or code version."""
     if not spec.branch.startswith(f"{spec.parent}."):
         yield f"its name must begin with {spec.parent}."
@@ -94,7 +96,7 @@ def _problems(txn: Txn, spec: BranchSpec) -> Iterator[str]:
         yield "a config with that name already exists; choose another name"
     if f"{spec.parent}.{spec.group}" in txn.populations.rows:
         yield f"{spec.group!r} is already the name of a population; choose another name"
-    if spec.version and not project_versions.is_listed(txn.state, spec.version):
+    if spec.version and not project_versions.is_version_listed(txn.state, spec.version):
         yield f"code version {spec.version[:12]} is not listed by any project"
 
 
@@ -102,7 +104,7 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     """Return the parent's config text with the branch's overrides applied. Raise Refused if they are invalid."""
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
-        branch_settings.settings_of(spec.parent, config, spec.changes)
+        branch_settings.branch_settings(spec.parent, config, spec.changes)
     except ValueError as error:
         if isinstance(error.__cause__, RecursionError) and txn.cluster.feature_level < NESTING_LEVEL:
             # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.
@@ -111,7 +113,7 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     return branch_settings.apply_changes(config, spec.changes)
 
 
-def end(txn: Txn, cmd: EndBranch) -> str:
+def end_branch(txn: Txn, cmd: EndBranch) -> str:
     """Finish a branch and cancel its unfinished work."""
     branch = txn.branches.require(cmd.branch)
     if cmd.status not in FINAL_STATUSES:
@@ -135,7 +137,7 @@ def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
     jobs = (txn.jobs.require(name) for names in index.live_jobs.values() for name in names)
     # Sort for determinism: the indexes have the same entries on every replica, but not in the same order.
     for name in sorted({*pending, *(job.work for job in jobs if job.config == key)}):
-        work_queue.cancel(
+        work_queue.cancel_work_item(
             txn,
             CancelWork(
                 work=name, reason=stored_texts.BRANCH_WORK_CANCELLED.render(txn, branch=key, reason=reason)[:256]
@@ -144,17 +146,21 @@ def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
     open_gauntlets = [txn.gauntlets.require(name) for name in index.open_tests.get(key, ())]
     evidence = Evidence(kind="gauntlet", note=stored_texts.BRANCH_GAUNTLET_SUPERSEDED.render(txn))
     for name in [gauntlet.spec.gauntlet for gauntlet in open_gauntlets if gauntlet.status is GauntletStatus.RUNNING]:
-        gauntlets.conclude(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
+        gauntlets.conclude_gauntlet(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
 
 
-def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
+def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     """Apply a branch's settings, code version, champion and games to its parent config."""
     branch = txn.branches.require(cmd.branch)
     key, parent = branch.branch, branch.spec.parent
     if branch.status is BranchStatus.TAKEN_OVER:
         return {"branch": key, "repeat": True}
     version = branch.spec.version
-    if txn.cluster.feature_level >= CHECKED_LEVEL and version and not project_versions.is_listed(txn.state, version):
+    if (
+        txn.cluster.feature_level >= CHECKED_LEVEL
+        and version
+        and not project_versions.is_version_listed(txn.state, version)
+    ):
         raise Refused(
             Code.CONFLICT,
             f"cannot take over branch {key}: its code version {version[:12]} is no longer listed; upload the same "
@@ -163,10 +169,12 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     champion, previous_champion = (txn.state.index.champions.get(config, "") for config in (key, parent))
     if branch.status is BranchStatus.RUNNING:
         _cancel_open_work(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
-    replaced = dict(_take_settings(txn, branch, cmd.by))
+    replaced = dict(_apply_branch_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
-        _move_champion(txn, champion, previous_champion, parent, f"taken over from branch {key}: {cmd.reason}")
+        _move_champion_to_parent(
+            txn, champion, previous_champion, parent, f"taken over from branch {key}: {cmd.reason}"
+        )
     else:
         champion, model = previous_champion, None
     takeover = TakenOver(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
@@ -182,13 +190,15 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     return {"branch": key, "champion": champion, "previous": previous_champion, "settings": sorted(replaced)}
 
 
-def _take_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
+def _apply_branch_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
     """Update the settings of the parent and its project. Yield each changed name with its old text and new version."""
     spec = branch.spec
     new_texts = {f"config/{spec.parent}": _config_with_overrides(txn, spec)} if spec.changes else {}
     projects = txn.state.projects().items()
     new_texts |= {
-        f"project/{p}": settings_codec.encode(v.choose(spec.version)) for p, v in projects if v.find(spec.version)
+        f"project/{p}": settings_codec.encode(v.with_selected_version(spec.version))
+        for p, v in projects
+        if v.find(spec.version)
     }
     for name, text in new_texts.items():
         setting = txn.settings.require(name)
@@ -197,7 +207,7 @@ def _take_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tup
             yield name, (setting.value, version)
 
 
-def _move_champion(txn: Txn, digest: str, previous_champion: str, parent: str, note: str) -> None:
+def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, parent: str, note: str) -> None:
     """Make a branch's champion the newest model and the champion of the parent config."""
     totals, evidence = (
         usage.config_totals(txn, parent),
@@ -212,7 +222,7 @@ def _move_champion(txn: Txn, digest: str, previous_champion: str, parent: str, n
     )
 
 
-def take_back(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
+def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     """Undo a take-over by restoring the parent config's previous settings and champion."""
     branch = txn.branches.require(cmd.branch)
     takeover, parent = branch.taken_over, branch.spec.parent
@@ -230,7 +240,9 @@ def take_back(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
             _renumber_earlier_take_over(txn, name, version - 1, restored_version)
     previous = txn.state.index.champions.get(parent, "")
     roll_back = "" != takeover.before != takeover.champion == previous
-    champion_to_restore = _predecessor(txn, parent, takeover.before) if roll_back and checked else takeover.before
+    champion_to_restore = (
+        _champion_to_restore(txn, parent, takeover.before) if roll_back and checked else takeover.before
+    )
     if roll_back := roll_back and bool(champion_to_restore):
         model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
     champion_deleted = checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
@@ -258,11 +270,11 @@ def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_ve
             txn.branches.change(key, taken_over=replace(takeover, settings=settings))
 
 
-def _predecessor(txn: Txn, parent: str, replaced: str) -> str:
+def _champion_to_restore(txn: Txn, parent: str, replaced: str) -> str:
     """Return the champion to restore: the replaced champion, unless it has since been returned to its own branch."""
     if txn.models.require(replaced).config == parent:
         return replaced
-    return next(iter(queries.champions(txn.state, parent)[1:]), "")
+    return next(iter(queries.champion_history(txn.state, parent)[1:]), "")
 
 
 def _mark_running(txn: Txn, branch: str) -> None:
@@ -270,7 +282,7 @@ def _mark_running(txn: Txn, branch: str) -> None:
     txn.branches.change(branch, status=BranchStatus.RUNNING, reason="", started_at_ms=txn.now_ms, finished_at_ms=0)
 
 
-def restart(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> None:
+def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> None:
     """Restart a branch with new overrides, from the champion of the branch `like` in the same group."""
     target, source = txn.branches.require(branch), txn.branches.require(like)
     group = target.spec.parent, target.spec.group
@@ -285,7 +297,7 @@ def restart(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> Non
     _cancel_open_work(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
-    model_registry.demote(txn, branch, index.champions.get(branch, ""))
+    model_registry.demote_champion(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
     _mark_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

@@ -14,20 +14,24 @@ from statemachine.work import availability
 LEVEL = 3
 
 
-def player(digest: str) -> str:
+def weights_player_name(digest: str) -> str:
     """Return the participant name for these weights, or the name of the heuristic baseline if `digest` is empty."""
     return f"{digest}@{HEURISTIC}" if digest else HEURISTIC
 
 
-def plan_name(digest: str) -> str:
+def weights_test_name(digest: str) -> str:
     """Return the name of the A/B test between these weights and their predecessor."""
     return f"{HEURISTIC}-{digest[:16]}"
 
 
-def weights(state: State, config: str) -> str:
+def selfplay_weights_digest(state: State, config: str) -> str:
     """Return the digest of the heuristic weights for a config's self-play, or "" for the built-in weights."""
     for _, digest in reversed(state.index.artifacts.get((HEURISTIC, config), ())):
-        test = state.plans.get(plan_name(digest))
-        if test is not None and test.winner == player(digest) and not availability.is_unavailable(state, digest):
+        test = state.plans.get(weights_test_name(digest))
+        if (
+            test is not None
+            and test.winner == weights_player_name(digest)
+            and not availability.is_artifact_unavailable(state, digest)
+        ):
             return digest
     return ""

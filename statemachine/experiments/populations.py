@@ -45,7 +45,7 @@ def end_round(txn: Txn, cmd: EndRound) -> bool:
     if population.rounds and new_round.number <= population.rounds[-1].number:
         return False
     if new_round.weakest:
-        branches.restart(txn, new_round.weakest, new_round.strongest, new_round.changes)
+        branches.restart_branch(txn, new_round.weakest, new_round.strongest, new_round.changes)
     txn.populations.change(cmd.population, rounds=(*population.rounds, new_round))
     branch_names = {"weakest": new_round.weakest, "strongest": new_round.strongest}
     txn.emit(

@@ -39,7 +39,7 @@ def evaluation_name(search: str, generation: int, candidate: int) -> str:
     return f"search/{search}/{generation}/{candidate}"
 
 
-def evaluates_candidate(txn: Txn, item: str) -> bool:
+def is_search_evaluation(txn: Txn, item: str) -> bool:
     """Return whether a work item belongs to a parameter search."""
     prefix, _, rest = item.partition("/")
     return prefix == "search" and rest.rsplit("/", 2)[0] in txn.searches.rows
@@ -53,7 +53,7 @@ def start(txn: Txn, cmd: StartSearch) -> dict[str, object]:
         raise Refused(
             Code.CONFLICT, f"search {cmd.search!r} already exists with different parameters; choose another ID"
         )
-    for problem in problems(cmd):
+    for problem in search_spec_errors(cmd):
         raise Refused(Code.INVALID, f"search {cmd.search!r}: {problem}")
     template = cmd.evaluation.template if cmd.evaluation else ""
     if template and txn.state.template(template) is None:
@@ -63,7 +63,7 @@ def start(txn: Txn, cmd: StartSearch) -> dict[str, object]:
     return {"search": cmd.search, "status": SearchStatus.RUNNING}
 
 
-def problems(cmd: StartSearch) -> Iterator[str]:
+def search_spec_errors(cmd: StartSearch) -> Iterator[str]:
     """Yield an error message for each problem in a search definition."""
     names = [dimension.name for dimension in cmd.space]
     if len(set(names)) < len(names):
@@ -141,7 +141,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
     return cmd.generation
 
 
-def tell(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
+def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     """Record a candidate's objective value or failure. Repeating the same value has no effect."""
     search = _require_running(txn, cmd.search)
     name = f"candidate {cmd.candidate} of generation {cmd.generation} of search {cmd.search!r}"
@@ -181,7 +181,7 @@ def is_better(spec: StartSearch, value: str, than: str) -> bool:
     return a > b if spec.maximize else a < b
 
 
-def end(txn: Txn, cmd: EndSearch) -> str:
+def end_search(txn: Txn, cmd: EndSearch) -> str:
     search = txn.searches.require(cmd.search)
     if cmd.status not in FINAL_STATUSES:
         raise Refused(
@@ -202,4 +202,4 @@ def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
     for candidate in range(len(search.values)):
         item = txn.work.get(evaluation_name(search.spec.search, search.generation, candidate))
         if item is not None and item.status in OPEN_WORK:
-            work_queue.cancel(txn, CancelWork(work=item.work, reason=reason))
+            work_queue.cancel_work_item(txn, CancelWork(work=item.work, reason=reason))

@@ -36,21 +36,21 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         #: The index update function for each table, called with (key, old row, new row) after a write. It returns
         #: whether the row's deadline may have moved earlier.
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
-            "peers": self._peer,
+            "peers": self._index_peer,
             "work": self._work,
-            "jobs": self._job,
-            "artifacts": self._artifact,
+            "jobs": self._index_job,
+            "artifacts": self._index_artifact,
             "models": self._model,
-            "matches": self._match,
-            "standings": self._standing,
-            "gauntlets": self._gauntlet,
+            "matches": self._index_match,
+            "standings": self._index_standing,
+            "gauntlets": self._index_gauntlet,
             "usage": partial(update_config_group, self.usage),
             "speeds": partial(update_config_group, self.speeds),
             "branches": self._branch,
-            "tokens": self._token,
+            "tokens": self._index_token,
         }
 
-    def _token(self, key: str, old: Token | None, new: Token | None) -> bool:
+    def _index_token(self, key: str, old: Token | None, new: Token | None) -> bool:
         # Other threads read this dictionary without a lock, so add the new row before removing the old row.
         if new is not None:
             self.tokens[new.sha256] = new

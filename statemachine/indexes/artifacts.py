@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.indexes.groups import update_sorted
+from statemachine.indexes.groups import update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.artifacts import Artifact
 
@@ -12,7 +12,7 @@ from statemachine.schema.artifacts import Artifact
 GamesEntry = tuple[int, str, str, int, bool, str]
 
 
-def _games_entry(artifact: Artifact) -> GamesEntry:
+def _game_file_index_entry(artifact: Artifact) -> GamesEntry:
     return (
         artifact.seq,
         artifact.digest,
@@ -43,17 +43,17 @@ class ArtifactIndexes:
         """Return the total size of a holder's artifacts."""
         return sum(size_bytes for _, size_bytes in self.held.get(holder, {}).values())
 
-    def _artifact(self, key: str, old: Artifact | None, new: Artifact | None) -> bool:
+    def _index_artifact(self, key: str, old: Artifact | None, new: Artifact | None) -> bool:
         artifact = new or old
         assert artifact is not None
         if old is None or new is None:
-            update_sorted(
+            update_sorted_group(
                 self.artifacts, (artifact.kind, artifact.config), (artifact.seq, key), 1 if old is None else -1
             )
         if artifact.kind == "games":
             for version, delta in ((old, -1), (new, 1)):
                 if version is not None:
-                    update_sorted(self.games, version.config, _games_entry(version), delta)
+                    update_sorted_group(self.games, version.config, _game_file_index_entry(version), delta)
         old_holders = old.holders if old is not None else ()
         new_holders = new.holders if new is not None else ()
         if old_holders != new_holders:

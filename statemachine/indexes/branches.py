@@ -15,7 +15,7 @@ class BranchIndexes:
         #: The parent config of each branch.
         self._parents: dict[str, str] = {}
 
-    def game_of(self, config: str) -> str:
+    def root_config(self, config: str) -> str:
         """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
         return self._parents.get(config, config)
 

@@ -28,7 +28,7 @@ class DeadlineQueue:
             queued[key] = due_ms
             heappush(self.deadlines, (due_ms, table, key))
 
-    def take_due(self, now_ms: int) -> tuple[int, str, str] | None:
+    def pop_due_entry(self, now_ms: int) -> tuple[int, str, str] | None:
         """Remove and return the next entry that is due by `now_ms`, or None if there is none."""
         while self.deadlines and self.deadlines[0][0] <= now_ms:
             head = heappop(self.deadlines)
@@ -38,7 +38,7 @@ class DeadlineQueue:
                 return head
         return None
 
-    def requeue(self) -> None:
+    def rebuild_heap(self) -> None:
         """Rebuild the heap from `queued`."""
         self.deadlines = [(due, name, key) for name, dues in self.queued.items() for key, due in dues.items()]
         heapify(self.deadlines)

@@ -1,7 +1,7 @@
 """Computes the deadline at which each row must next be checked.
 
 The deadlines in `DUE_TIMES` depend only on the row and the settings. A node's heartbeats also renew the leases of its
-jobs, which `effective_due` takes into account when the row is checked.
+jobs, which `effective_deadline_ms` takes into account when the row is checked.
 
 The deadline queue is lazy: a row whose deadline is postponed keeps its earlier position, and is rescheduled when that
 check finds that it is not yet due. Rows are therefore handled in the order of their actual deadlines, whether a replica
@@ -45,12 +45,12 @@ def tables_due_earlier(before: T, after: T) -> list[str]:
     return sorted(set(shorter))
 
 
-def effective_due(
+def effective_deadline_ms(
     table: str, row: Row, peers: Mapping[str, Peer], timing: Timing, retention: Retention, level: int
 ) -> int:
     """Return a row's actual deadline, taking into account that a node's heartbeats renew the leases of its jobs."""
     if isinstance(row, Job):
-        return _job_due(row, _renewed_at_ms(row, peers), timing, level)
+        return _job_deadline_ms(row, _renewed_at_ms(row, peers), timing, level)
     return DUE_TIMES[table](row, timing, retention)
 
 
@@ -64,7 +64,7 @@ def _renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
     return max(job.renewed_at_ms, peer.heard_at_ms) if peer else job.renewed_at_ms
 
 
-def _job_due(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> int:
+def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> int:
     if job.actual not in LIVE_JOB:
         return 0
     due = renewed_at_ms + job.lease_ms
@@ -76,13 +76,13 @@ def _job_due(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> in
     return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))
 
 
-def _work_due(item: Work, timing: Timing, retention: Retention) -> int:
+def _work_deadline_ms(item: Work, timing: Timing, retention: Retention) -> int:
     if item.status is _PENDING:
         return item.expires_at_ms
     return 0 if item.status in LIVE_WORK or item.kept else item.finished_at_ms + retention.work_ms
 
 
-def _peer_due(peer: Peer, timing: Timing, retention: Retention) -> int:
+def _peer_deadline_ms(peer: Peer, timing: Timing, retention: Retention) -> int:
     if peer.status is _ALIVE:
         due = peer.heard_at_ms + timing.suspect_after_ms
     elif peer.status is _SUSPECT:
@@ -93,16 +93,16 @@ def _peer_due(peer: Peer, timing: Timing, retention: Retention) -> int:
     return max(min([due, *filter(None, other_deadlines)]), 1)
 
 
-def _token_due(token: Token, timing: Timing, retention: Retention) -> int:
+def _token_deadline_ms(token: Token, timing: Timing, retention: Retention) -> int:
     return token.ended_at_ms + retention.token_ms if token.ended else token.expires_at_ms
 
 
 #: For each table with deadlines, a function that returns a row's deadline in cluster clock milliseconds (0 means
 #: never).
 DUE_TIMES: Mapping[str, Callable[[Any, Timing, Retention], int]] = {
-    "peers": _peer_due,
-    "work": _work_due,
-    "jobs": lambda row, timing, retention: _job_due(row, row.renewed_at_ms, timing),
+    "peers": _peer_deadline_ms,
+    "work": _work_deadline_ms,
+    "jobs": lambda row, timing, retention: _job_deadline_ms(row, row.renewed_at_ms, timing),
     "requests": lambda row, timing, retention: row.expires_at_ms,
-    "tokens": _token_due,
+    "tokens": _token_deadline_ms,
 }

@@ -10,7 +10,7 @@ K = TypeVar("K")
 P = TypeVar("P", bound=tuple[object, ...])
 
 
-def count(counter: dict[K, int], key: K, by: int) -> None:
+def adjust_count(counter: dict[K, int], key: K, by: int) -> None:
     """Add `by` to a key's count, and remove the key if the count reaches 0."""
     total = counter.get(key, 0) + by
     if total:
@@ -42,7 +42,7 @@ def update_config_group(groups: dict[str, dict[str, Any]], key: str, old: Any, n
     return False
 
 
-def update_sorted(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
+def update_sorted_group(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
     """Add an entry to the named sorted group (1) or remove it (-1). An empty group is removed."""
     group = groups.get(name)
     if group is None:

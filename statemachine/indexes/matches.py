@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine.schema.matches import Match, PairStanding
-from statemachine.tallies import added, flipped, score_histogram, sum_histograms
+from statemachine.tallies import add_match_to_standing, score_histogram, sum_histograms, swap_player_sides
 
 #: The ID prefix of audit work items and matches, and the prefix of their void reason. An audit match is void because it
 #: only verifies another match.
@@ -25,7 +25,7 @@ class MatchIndexes:
         #: The ID of the audit match for each match that another node replayed.
         self.audits: dict[str, str] = {}
 
-    def _match(self, key: str, old: Match | None, new: Match) -> bool:
+    def _index_match(self, key: str, old: Match | None, new: Match) -> bool:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
         self._update_node_results(key, old, new)
         in_plan = new.counted
@@ -34,7 +34,7 @@ class MatchIndexes:
         a, b = sorted((new.result.a, new.result.b))
         standings = self.meetings.setdefault(in_plan.plan, {})
         standing = standings.get((in_plan.meeting, a, b)) or PairStanding(new.config, a, b)
-        standing = added(standing, new.result, -1 if new.voided else 1)
+        standing = add_match_to_standing(standing, new.result, -1 if new.voided else 1)
         if standing.matches:
             # Drop an all-zero histogram, because a replica that loaded a snapshot cannot know that there was one.
             standings[in_plan.meeting, a, b] = standing if any(standing.histogram) else replace(standing, histogram=())
@@ -48,7 +48,7 @@ class MatchIndexes:
         if old is None and key.startswith(AUDIT) and new.voided.startswith(AUDIT_OF):
             self.audits[new.voided.removeprefix(AUDIT_OF)] = key
             return
-        result = new.result if new.result.a < new.result.b else flipped(new.result)
+        result = new.result if new.result.a < new.result.b else swap_player_sides(new.result)
         bins = score_histogram(result)
         pair = (new.config, result.a, result.b, len(bins))
         nodes = dict(self.results_by_node.pop(pair, ()) if old is None else self.results_by_node.get(pair, ()))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine.indexes.branches import BranchIndexes
-from statemachine.indexes.groups import update_config_group, update_members, update_sorted
+from statemachine.indexes.groups import update_config_group, update_members, update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -39,18 +39,18 @@ class ModelIndexes(BranchIndexes):
 
     def _model(self, key: str, old: Model | None, new: Model) -> bool:
         """Index a new or changed model. Models are never deleted."""
-        self.rated.pop(self.game_of(new.config), None)
+        self.rated.pop(self.root_config(new.config), None)
         if old is not None and old.config != new.config:
             # The model moved between a branch and its parent, because of a take-over or its reversal.
-            update_sorted(self.models, old.config, (old.seq, key), -1)
+            update_sorted_group(self.models, old.config, (old.seq, key), -1)
             if old.status is _CHAMPION:
                 del self.champions[old.config]
             old = None
         was_candidate, is_candidate = old is not None and old.status is _CANDIDATE, new.status is _CANDIDATE
         if was_candidate != is_candidate:
-            update_sorted(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
+            update_sorted_group(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
         if old is None:
-            update_sorted(self.models, new.config, (new.seq, key), 1)
+            update_sorted_group(self.models, new.config, (new.seq, key), 1)
         elif old.status is _CHAMPION:
             del self.champions[old.config]
         if new.status is _CHAMPION:
@@ -68,16 +68,16 @@ class ModelIndexes(BranchIndexes):
                 self.champions.pop(key, None)
         return False
 
-    def _standing(self, key: str, old: PairStanding | None, new: PairStanding | None) -> bool:
+    def _index_standing(self, key: str, old: PairStanding | None, new: PairStanding | None) -> bool:
         standing = new or old
         assert standing is not None
         self.rated.pop(standing.config, None)
         return update_config_group(self.standings, key, old, new)
 
-    def _gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet) -> bool:
+    def _index_gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet) -> bool:
         """Index a new or changed gauntlet. Gauntlets are never deleted."""
         config = new.spec.config
-        self.rated.pop(self.game_of(config), None)
+        self.rated.pop(self.root_config(config), None)
         if old is None:
             update_members(self.tests, new.spec.candidate, key, 1)
         was_open, is_open = old is not None and old.status in _OPEN_TEST, new.status in _OPEN_TEST

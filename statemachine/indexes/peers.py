@@ -26,7 +26,7 @@ class PeerIndexes:
         #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
 
-    def _peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
+    def _index_peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
             self._update_labels(key, old, new)
             (self.not_ready.add if new is not None and new.facts.not_ready else self.not_ready.discard)(key)

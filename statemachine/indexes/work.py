@@ -8,7 +8,7 @@ from msgspec import UNSET
 
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
-from statemachine.indexes.groups import count, update_members, update_sorted
+from statemachine.indexes.groups import adjust_count, update_members, update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -21,7 +21,7 @@ _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
 _STOP = Desired.STOP
 
 
-class WorkClass:
+class WorkGroup:
     """The unfinished work items and live jobs of one work type and config."""
 
     __slots__ = ("asks", "counts", "live", "made", "queue", "stem")
@@ -48,7 +48,7 @@ class WorkIndexes(DeadlineQueue):
         super().__init__()
         self.work_by_status: dict[WorkStatus, int] = dict.fromkeys(WorkStatus, 0)
         #: Work classes with unfinished items or live jobs, by work type and then by config.
-        self.classes: dict[str, dict[str, WorkClass]] = {}
+        self.classes: dict[str, dict[str, WorkGroup]] = {}
         #: The ID of the unfinished item that holds each unique name.
         self.unique: dict[str, str] = {}
         #: (finished_at_ms, work ID) of the permanently failed items of each (work type, config).
@@ -67,17 +67,17 @@ class WorkIndexes(DeadlineQueue):
         #: Number of live jobs on each node that have been asked to stop.
         self.stopping: dict[str, int] = {}
 
-    def groups(self) -> Iterator[tuple[str, str, WorkClass]]:
+    def groups(self) -> Iterator[tuple[str, str, WorkGroup]]:
         """Yield (work type, config, work class) for each class with unfinished items or live jobs."""
         for work_type, configs in self.classes.items():
             for config, group in configs.items():
                 yield work_type, config, group
 
-    def group(self, work_type: str, config: str) -> WorkClass | None:
+    def group(self, work_type: str, config: str) -> WorkGroup | None:
         configs = self.classes.get(work_type)
         return configs.get(config) if configs is not None else None
 
-    def open_items(self, work_type: str, config: str, status: WorkStatus) -> int:
+    def count_open_items(self, work_type: str, config: str, status: WorkStatus) -> int:
         """Return the number of items of a work type and config that have `status` (pending, claimed or running)."""
         group = self.group(work_type, config)
         return group.counts[status] if group is not None else 0
@@ -88,7 +88,7 @@ class WorkIndexes(DeadlineQueue):
         return group.live if group is not None else 0
 
     @property
-    def live_total(self) -> int:
+    def total_live_jobs(self) -> int:
         """The total number of live jobs."""
         return sum(group.live for _, _, group in self.groups())
 
@@ -106,14 +106,14 @@ class WorkIndexes(DeadlineQueue):
         assert item is not None
         spec = item.spec
         if item.kept is not UNSET:
-            self._keep(old, new)
+            self._update_retained_references(old, new)
         old_status = old.status if old is not None else None
         new_status = new.status if new is not None else None
         if old_status is new_status:
             if old is not None and new is not None and old.spec is not new.spec and new_status in OPEN_WORK:
                 # The item received input files from a completed dependency.
                 for new_input in new.spec.inputs[len(old.spec.inputs) :]:
-                    count(self.readers, new_input.digest, 1)
+                    adjust_count(self.readers, new_input.digest, 1)
             return item.kept is not UNSET
         if old_status is not None:
             self.work_by_status[old_status] -= 1
@@ -123,26 +123,26 @@ class WorkIndexes(DeadlineQueue):
             failed_item = new if new is not None and new_status is _FAILED else old
             assert failed_item is not None
             entry = (failed_item.finished_at_ms, key)
-            update_sorted(self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1)
+            update_sorted_group(self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1)
         if spec.depends_on:
             self._update_dependents(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
         was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
         if not was_open and not is_open:
             return True
-        group = self._group(spec.work_type, spec.config)
+        group = self._get_or_create_group(spec.work_type, spec.config)
         counts = group.counts
         if was_open:
             counts[old_status] -= 1
             if old_status is _PENDING:
                 group.queue.discard((-spec.priority, item.seq, key))
                 group.made -= key.startswith(group.stem)
-                count(group.asks, (spec.template, spec.needs), -1)
+                adjust_count(group.asks, (spec.template, spec.needs), -1)
         if is_open:
             counts[new_status] += 1
             if new_status is _PENDING:
                 group.queue.add((-spec.priority, item.seq, key))
                 group.made += key.startswith(group.stem)
-                count(group.asks, (spec.template, spec.needs), 1)
+                adjust_count(group.asks, (spec.template, spec.needs), 1)
         if was_open != is_open:
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
                 self._update_open_item(key, item, 1 if is_open else -1)
@@ -150,12 +150,12 @@ class WorkIndexes(DeadlineQueue):
                 self._remove_if_empty(spec.work_type, spec.config, group)
         return True
 
-    def _keep(self, old: Work | None, new: Work | None) -> None:
+    def _update_retained_references(self, old: Work | None, new: Work | None) -> None:
         """Update the reference counts of the artifacts that a retained work item needs."""
         for item, delta in ((new, 1), (old, -1)):
             if item is not None and item.kept:
                 for digest in dict.fromkeys((*item.kept, *item.reads)):
-                    count(self.kept, digest, delta)
+                    adjust_count(self.kept, digest, delta)
 
     def _update_dependents(self, key: str, spec: AddWork, *, may_run: bool) -> None:
         """Update the dependents index. `may_run` is whether the item can still run, either now or after a retry."""
@@ -173,7 +173,7 @@ class WorkIndexes(DeadlineQueue):
         """Update the indexes for an item that was queued (1) or has finished (-1)."""
         spec = item.spec
         for digest in item.reads:
-            count(self.readers, digest, delta)
+            adjust_count(self.readers, digest, delta)
         if spec.unique:
             if delta > 0:
                 self.unique[spec.unique] = key
@@ -182,14 +182,14 @@ class WorkIndexes(DeadlineQueue):
         if spec.gauntlet:
             update_members(self.gauntlet_work, spec.gauntlet, key, delta)
 
-    def _group(self, work_type: str, config: str) -> WorkClass:
+    def _get_or_create_group(self, work_type: str, config: str) -> WorkGroup:
         try:
             return self.classes[work_type][config]
         except KeyError:
-            group = self.classes.setdefault(work_type, {})[config] = WorkClass(work_type, config)
+            group = self.classes.setdefault(work_type, {})[config] = WorkGroup(work_type, config)
             return group
 
-    def _remove_if_empty(self, work_type: str, config: str, group: WorkClass) -> None:
+    def _remove_if_empty(self, work_type: str, config: str, group: WorkGroup) -> None:
         if group.live or any(group.counts.values()):
             return
         configs = self.classes[work_type]
@@ -197,10 +197,10 @@ class WorkIndexes(DeadlineQueue):
         if not configs:
             del self.classes[work_type]
 
-    def _job(self, key: str, old: Job | None, new: Job | None) -> bool:
+    def _index_job(self, key: str, old: Job | None, new: Job | None) -> bool:
         if old is not None and new is not None and old.actual is new.actual:
             if old.desired is not new.desired:
-                self._stop(old, new)
+                self._update_stopping_count(old, new)
             return False
         job = new or old
         assert job is not None
@@ -209,8 +209,8 @@ class WorkIndexes(DeadlineQueue):
         if was_live != is_live:
             live = new if is_live else old
             if live is not None and live.desired is _STOP:
-                self._stop(old, new)
-            group = self._group(job.work_type, job.config)
+                self._update_stopping_count(old, new)
+            group = self._get_or_create_group(job.work_type, job.config)
             if is_live:
                 group.live += 1
                 update_members(self.live_jobs, job.peer, key, 1)
@@ -222,8 +222,8 @@ class WorkIndexes(DeadlineQueue):
             update_members(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
 
-    def _stop(self, old: Job | None, new: Job | None) -> None:
+    def _update_stopping_count(self, old: Job | None, new: Job | None) -> None:
         """Update the count of stopping jobs after a job is asked to stop or a stopping job finishes."""
         for job, delta in ((old, -1), (new, 1)):
             if job is not None and job.desired is _STOP and job.actual in LIVE_JOB:
-                count(self.stopping, job.peer, delta)
+                adjust_count(self.stopping, job.peer, delta)

@@ -19,7 +19,7 @@ MIN_GAP_SAMPLES = 3
 HANG_FACTOR = 3
 
 
-def pace_key(work_type: str, config: str) -> str:
+def progress_interval_key(work_type: str, config: str) -> str:
     return f"{work_type} {config}"
 
 
@@ -28,7 +28,7 @@ def record_progress_gap(txn: Txn, job: Job) -> None:
     if not job.progress_at_ms:
         return  # The job finished before it was reported as running.
     longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
-    key = pace_key(job.work_type, job.config)
+    key = progress_interval_key(job.work_type, job.config)
     pace = txn.paces.get(key)
     if pace is None:
         txn.paces.put(key, Pace(job.work_type, job.config, (longest_gap_ms,)))
@@ -36,7 +36,7 @@ def record_progress_gap(txn: Txn, job: Job) -> None:
         txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
 
 
-def limit_ms(pace: Pace | None, floor_ms: int) -> int:
+def hang_timeout_ms(pace: Pace | None, floor_ms: int) -> int:
     """Return the time without progress after which a job is considered hung, or 0 if there are too few samples."""
     if pace is None or len(pace.silences_ms) < MIN_GAP_SAMPLES:
         return 0
@@ -51,8 +51,8 @@ def hang_evidence(state: State, job: Job) -> str:
         return ""
     # Give a node that has just reconnected time to report the progress of its jobs.
     stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
-    pace = state.paces.get(pace_key(job.work_type, job.config))
-    limit = limit_ms(pace, state.timing.hung_floor_ms)
+    pace = state.paces.get(progress_interval_key(job.work_type, job.config))
+    limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < limit:
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"

@@ -55,7 +55,7 @@ _STOP = Desired.STOP
 DEDUPLICATE_GAMES_LEVEL = 3
 
 
-def require_fenced(txn: Txn, job: str, fence: int) -> Job:
+def require_current_fence(txn: Txn, job: str, fence: int) -> Job:
     """Return the job if `fence` is its current fencing token and the job is not lost. Otherwise raise Refused."""
     row = txn.jobs.require(job)
     if row.fence != fence:
@@ -78,9 +78,9 @@ def check_transition(job: Job, to: Actual) -> None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"job {job.job!r} is {job.actual} and cannot become {to}")
 
 
-def report(txn: Txn, cmd: ReportJob) -> str:
+def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     """Record that a job is `starting` or `running`. A running job counts as one attempt of its work item."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     if cmd.actual not in (_STARTING, _RUNNING):
         raise Refused(Code.INVALID, f"invalid reported job state {cmd.actual!r}; expected starting or running")
     new_state = _RUNNING if cmd.actual == _RUNNING else _STARTING
@@ -105,7 +105,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
     return job
 
 
-def progress(txn: Txn, update: JobProgress, peer: str) -> bool:
+def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
     """Update a job's progress counters. They never decrease, so reordered or repeated updates are harmless."""
     job = txn.jobs.get(update.job)
     if job is None or job.fence != update.fence or job.actual not in LIVE_JOB or job.peer != peer:
@@ -119,7 +119,7 @@ def progress(txn: Txn, update: JobProgress, peer: str) -> bool:
     return True
 
 
-def renew(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
+def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
     """Extend the leases of claimed jobs. Return the jobs whose fences are invalid and the jobs that should stop.
 
     A worker renews a lease only while it runs the job, so the first renewal also marks the job as running.
@@ -134,15 +134,15 @@ def renew(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
         if job.claim and job.actual is not _RUNNING:
             job = _mark_running(txn, job)
         txn.jobs.change(job.job, renewed_at_ms=txn.now_ms)
-        progress(txn, renewal, job.peer)
+        update_job_progress(txn, renewal, job.peer)
         if job.desired is _STOP:
             stopping_jobs.append(job.job)
     return {"over": stale_jobs, "stop": stopping_jobs}
 
 
-def restart(txn: Txn, cmd: RestartJob) -> str:
-    """Record that a job's failed program is about to restart. Return `run`, or `stop` if it must not restart."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
+    """Record that a job's failed program is about to restart. Return `run`, or `stop_job` if it must not restart."""
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"cannot restart the program of job {job.job!r}: the job is {job.actual}"
@@ -161,13 +161,13 @@ def restart(txn: Txn, cmd: RestartJob) -> str:
     return job.desired
 
 
-def save(txn: Txn, cmd: SaveCheckpoint) -> bool:
+def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     """Register a checkpoint. Return False if the work item has finished or the checkpoint is already registered."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(Code.ILLEGAL_TRANSITION, f"cannot save a checkpoint: job {job.job!r} is already {job.actual}")
     work = txn.work.require(job.work)
-    latest_checkpoint = checkpoints.latest(txn.state, work)
+    latest_checkpoint = checkpoints.latest_checkpoint(txn.state, work)
     if work.status not in LIVE_WORK or (latest_checkpoint is not None and latest_checkpoint.digest == cmd.digest):
         return False
     artifact = txn.artifacts.get(cmd.digest)
@@ -177,23 +177,23 @@ def save(txn: Txn, cmd: SaveCheckpoint) -> bool:
             f"artifact {cmd.digest} is already registered as {artifact.kind} and cannot become a checkpoint",
         )
     if txn.cluster.feature_level < checkpoints.REPLICATION_LEVEL:
-        checkpoints.drop(txn, work)
-    elif artifact in checkpoints.kept(txn.state, work):
+        checkpoints.delete_item_checkpoints(txn, work)
+    elif artifact in checkpoints.retained_checkpoints(txn.state, work):
         return False
     elif artifact is not None:
         raise Refused(Code.CONFLICT, f"artifact {cmd.digest} already exists and is not a checkpoint of {work.work!r}")
     output = Output(checkpoints.KIND, cmd.digest, cmd.size_bytes, checkpoints.KIND)
-    remaining = {checkpoint.digest for checkpoint in checkpoints.kept(txn.state, work)}
+    remaining = {checkpoint.digest for checkpoint in checkpoints.retained_checkpoints(txn.state, work)}
     txn.jobs.change(job.job, outputs=(output, *(older for older in job.outputs if older.digest in remaining)))
     artifact_registry.register_output(txn, output, work, job)
-    checkpoints.prune(txn, txn.artifacts.require(cmd.digest))
+    checkpoints.prune_checkpoints(txn, txn.artifacts.require(cmd.digest))
     txn.emit("CheckpointSaved", job.work, job=job.job, peer=job.peer, **txn.subject(job))
     return True
 
 
 def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
     """Emit an event for a checkpoint that could not be restored or saved. A lost one also sets the item's `reason`."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"cannot report a checkpoint problem: job {job.job!r} is already {job.actual}"
@@ -206,16 +206,16 @@ def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
         txn.emit("CheckpointNotSaved", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.subject(job))
 
 
-def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
+def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     new_state = _STOPPED if cmd.stopped else _SUCCEEDED
     work = txn.work.require(job.work)
     if job.actual in (_SUCCEEDED, _STOPPED):
         published = work.job == job.job and work.status is _COMPLETED
         return {"published": published, "repeat": True}
     check_transition(job, new_state)
-    checkpoints.drop(txn, work)
+    checkpoints.delete_item_checkpoints(txn, work)
     now = txn.now_ms
     finished_job = txn.jobs.change(
         job.job,
@@ -228,9 +228,9 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         exit_code=cmd.exit_code,
     )
     game_count = cmd.counts.get("games", 0)
-    speeds.record(txn, job, game_count)
-    usage.count(txn, job, game_count)
-    spending.count(txn, job)
+    speeds.record_job_speed(txn, job, game_count)
+    usage.record_job_usage(txn, job, game_count)
+    spending.record_job_spending(txn, job)
     if job.stop_class:
         quarantine.count_failure(txn, job.peer)
     elif not cmd.stopped:
@@ -248,12 +248,12 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         counts=cmd.counts,
         metrics=cmd.metrics,
         attempts=work.attempts + (work.status is _CLAIMED),
-        reason=_partial_reason(txn, job) if cmd.stopped else "",
+        reason=_partial_result_reason(txn, job) if cmd.stopped else "",
         error_class="",
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
-    count_result(txn, work, cmd)
+    record_result_totals(txn, work, cmd)
     pass_outputs_to_dependents(txn, job.work)
     games = txn.told(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
@@ -273,24 +273,24 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         raise Refused(Code.INVALID, f"evaluation work item {work.work!r} reported no match result")
 
 
-def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
+def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     """Add a job's counts to its config's totals, and its match result to the standings and the gauntlet."""
     spec = work.spec
     if cmd.match is None and spec.work_type not in ("selfplay", "training"):
         return
-    if searches.evaluates_candidate(txn, spec.work):
+    if searches.is_search_evaluation(txn, spec.work):
         # Search candidates are not rated, because the player's parameters differ in every evaluation.
         return
     if cmd.match is not None:
         job = txn.jobs.require(cmd.job)
-        in_gauntlet = bool(spec.gauntlet) and gauntlets.count_match(txn, spec.gauntlet, cmd.match)
+        in_gauntlet = bool(spec.gauntlet) and gauntlets.update_gauntlet_totals(txn, spec.gauntlet, cmd.match)
         # The fence makes the match ID unique even if a work item ID is reused.
         name = f"{cmd.job}@{cmd.fence}"
         if AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.feature_level >= 2:
             reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
             txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
             return
-        gauntlet, in_plan = spec.gauntlet if in_gauntlet else "", plans.counted(txn, spec, cmd.match)
+        gauntlet, in_plan = spec.gauntlet if in_gauntlet else "", plans.find_plan_match(txn, spec, cmd.match)
         matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
     totals = config_totals(txn, spec.config)
     if spec.work_type == "selfplay":
@@ -327,12 +327,12 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
 
 
 def void_match(txn: Txn, cmd: VoidMatch) -> bool:
-    """Void a match, subtracting it from the standings and from its gauntlet (see `gauntlets.count_match`)."""
+    """Void a match, subtracting it from the standings and from its gauntlet (see `gauntlets.update_gauntlet_totals`)."""
     match = txn.matches.require(cmd.match)
     if match.voided:
         return False
     if match.gauntlet:
-        gauntlets.count_match(txn, match.gauntlet, match.result, -1)
+        gauntlets.update_gauntlet_totals(txn, match.gauntlet, match.result, -1)
     matches.subtract_match(txn, match, cmd.reason)
     return True
 
@@ -346,9 +346,9 @@ def void_node_matches(txn: Txn, cmd: VoidNodeMatches) -> int:
     return voided_count
 
 
-def fail(txn: Txn, cmd: FailJob) -> str:
+def fail_job(txn: Txn, cmd: FailJob) -> str:
     """Record a job's failure and return the new status of its work item."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     error_class, error = _classify_failure(job, cmd)
     new_state = _STOPPED if error_class == "stopped" else _FAILED
     if job.actual is new_state:
@@ -364,10 +364,10 @@ def fail(txn: Txn, cmd: FailJob) -> str:
         error=error,
     )
     if new_state is _FAILED:
-        if error_class != "lost" and not quarantine.is_widespread(txn, job, error_class):
+        if error_class != "lost" and not quarantine.is_widespread_failure(txn, job, error_class):
             quarantine.count_failure(txn, job.peer)
         txn.emit("JobFailed", job.job, peer=job.peer, error_class=error_class, error=error[:200], **txn.subject(job))
-    return retries.return_work(txn, job, error_class, error)
+    return retries.requeue_or_fail_item(txn, job, error_class, error)
 
 
 def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
@@ -377,15 +377,15 @@ def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
     return cmd.error_class, cmd.error
 
 
-def _partial_reason(txn: Txn, job: Job) -> str:
+def _partial_result_reason(txn: Txn, job: Job) -> str:
     if job.reason:
         return stored_texts.PARTIAL_RESULT_WITH_REASON.render(txn, reason=job.reason)
     return stored_texts.PARTIAL_RESULT.render(txn)
 
 
-def release(txn: Txn, cmd: ReleaseJob) -> str:
+def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     """Release a job that never started, returning its work item to the queue."""
-    job = require_fenced(txn, cmd.job, cmd.fence)
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     if job.actual is _STOPPED:
         return txn.work.require(job.work).status
     if job.actual is _RUNNING:
@@ -396,11 +396,11 @@ def release(txn: Txn, cmd: ReleaseJob) -> str:
     check_transition(job, _STOPPED)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.subject(job))
-    return retries.return_work(txn, job, "released", cmd.reason)
+    return retries.requeue_or_fail_item(txn, job, "released", cmd.reason)
 
 
-def stop(txn: Txn, cmd: StopJob) -> bool:
-    job = require_fenced(txn, cmd.job, cmd.fence)
+def stop_job(txn: Txn, cmd: StopJob) -> bool:
+    job = require_current_fence(txn, cmd.job, cmd.fence)
     return job.actual in LIVE_JOB and request_stop(txn, job, cmd.reason, cmd.error_class)
 
 
@@ -417,10 +417,10 @@ def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     """Mark a job as lost and invalidate its fence. The job does not count against `max_attempts`."""
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.subject(job))
-    retries.return_work(txn, job, "lost", reason)
+    retries.requeue_or_fail_item(txn, job, "lost", reason)
 
 
-def on_due(txn: Txn, job: Job) -> None:
+def handle_job_deadline(txn: Txn, job: Job) -> None:
     now = txn.now_ms
     if now >= deadlines.lease_end_ms(job, txn.state.peers):
         mark_lost(txn, job, stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer))

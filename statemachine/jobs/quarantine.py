@@ -1,6 +1,6 @@
 """Tracks decaying failure counts for each node, and quarantines nodes that fail too often.
 
-- A failed job adds one to its node's count, unless the program is probably at fault (see `is_widespread`).
+- A failed job adds one to its node's count, unless the program is probably at fault (see `is_widespread_failure`).
 - A successful job halves its node's failure count.
 - All counts are halved after each half-life.
 - A node with too many failures or reconnections is quarantined: it gets no new jobs for twice `dead_after_ms`.
@@ -30,17 +30,17 @@ MAX_ITEMS = 256
 MAX_JOBS_PER_ITEM = 16
 
 
-def decayed(count: int, since_ms: int, now_ms: int, timing: Timing) -> int:
+def decayed_count(count: int, since_ms: int, now_ms: int, timing: Timing) -> int:
     """Return the value of a count last written at `since_ms`, after exponential decay."""
     return count >> min((now_ms - since_ms) // timing.failure_half_life_ms, 62)
 
 
-def failures(peer: Peer, now_ms: int, timing: Timing) -> int:
+def node_failure_count(peer: Peer, now_ms: int, timing: Timing) -> int:
     """Return a node's current failure count, after decay."""
-    return decayed(peer.failures, peer.failures_at_ms, now_ms, timing)
+    return decayed_count(peer.failures, peer.failures_at_ms, now_ms, timing)
 
 
-def is_widespread(txn: Txn, job: Job, error_class: str) -> bool:
+def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
     """Return whether a failure is probably caused by the program rather than by the node.
 
     This is the case if unfinished items of the same work type and config have failed on `poisoned_after_peers` nodes,
@@ -50,29 +50,29 @@ def is_widespread(txn: Txn, job: Job, error_class: str) -> bool:
     node_threshold = txn.state.limits.poisoned_after_peers
     if txn.cluster.feature_level >= COMPARE_ALL_LEVEL:
         failed_on = {job.peer}
-        for item in (txn.work.require(job.work), *_open_items(txn, job)):
-            failed_on |= _failed_on(txn, item)
+        for item in (txn.work.require(job.work), *_similar_pending_items(txn, job)):
+            failed_on |= _nodes_where_failed(txn, item)
         return (
             len(failed_on) >= max(2, node_threshold) or 1 < len(failed_on) >= _hardware_class_counts(txn, job.peer)[0]
         )
     if error_class not in AMBIGUOUS:
         return False
     failed_on = {job.peer, *txn.work.require(job.work).failed_on}
-    for item in _open_items(txn, job):
+    for item in _similar_pending_items(txn, job):
         if item.error_class in AMBIGUOUS:
             failed_on.update(item.failed_on)
     alive = txn.state.index.peers_by_status[PeerStatus.ALIVE]
     return len(failed_on) >= max(2, min(node_threshold, alive))
 
 
-def _open_items(txn: Txn, job: Job) -> Iterator[Work]:
+def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
     """Yield the first `MAX_ITEMS` pending items with the same work type and config as a job."""
     group = txn.state.index.group(job.work_type, job.config)
     for _, _, name in islice(group.queue if group is not None else (), MAX_ITEMS):
         yield txn.work.require(name)
 
 
-def _failed_on(txn: Txn, item: Work) -> set[str]:
+def _nodes_where_failed(txn: Txn, item: Work) -> set[str]:
     """Return the nodes on which an item failed since its last manual retry, even if no attempt was counted."""
     first = max(item.grants_before, item.grants - MAX_JOBS_PER_ITEM) + 1
     jobs = (txn.jobs.require(f"{item.work}.{number}") for number in range(first, item.grants + 1))
@@ -100,32 +100,32 @@ def count_failure(txn: Txn, peer: str) -> None:
     if node is None:
         return
     now, limits = txn.now_ms, txn.state.limits
-    count = failures(node, now, txn.state.timing) + 1
+    count = node_failure_count(node, now, txn.state.timing) + 1
     node = txn.peers.change(peer, failures=count, failures_at_ms=now)
     if count >= limits.failures_before_hold:
         # Halve the count, so that the node can fail a few more times before it is quarantined again.
         txn.peers.change(peer, failures=count // 2)
-        hold(txn, node, stored_texts.NODE_FAILING.render(txn, count=count))
+        quarantine_node(txn, node, stored_texts.NODE_FAILING.render(txn, count=count))
 
 
 def count_success(txn: Txn, peer: str) -> None:
     """Halve the failure count of a node on which a job succeeded."""
     node = txn.peers.get(peer)
     if node is not None and node.failures:
-        remaining = failures(node, txn.now_ms, txn.state.timing) >> 1
+        remaining = node_failure_count(node, txn.now_ms, txn.state.timing) >> 1
         txn.peers.change(peer, failures=remaining, failures_at_ms=txn.now_ms)
 
 
 def count_reconnection(txn: Txn, node: Peer) -> None:
     """Count the reconnection of a suspect or dead node, and quarantine the node if it reconnects too often."""
     now, limits = txn.now_ms, txn.state.limits
-    count = decayed(node.flaps, node.flaps_at_ms, now, txn.state.timing) + 1
+    count = decayed_count(node.flaps, node.flaps_at_ms, now, txn.state.timing) + 1
     node = txn.peers.change(node.peer, flaps=count, flaps_at_ms=now)
     if count >= limits.flaps_before_hold:
-        hold(txn, node, stored_texts.NODE_FLAPPING.render(txn, count=count))
+        quarantine_node(txn, node, stored_texts.NODE_FLAPPING.render(txn, count=count))
 
 
-def hold(txn: Txn, node: Peer, reason: str) -> None:
+def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
     if txn.cluster.feature_level >= COMPARE_ALL_LEVEL:
         class_size, quarantined_count = _hardware_class_counts(txn, node.peer)
@@ -136,6 +136,6 @@ def hold(txn: Txn, node: Peer, reason: str) -> None:
     txn.emit("PeerHeld", node.peer, reason=reason, until_ms=str(until))
 
 
-def release(txn: Txn, node: Peer, reason: str) -> None:
+def end_quarantine(txn: Txn, node: Peer, reason: str) -> None:
     txn.peers.change(node.peer, held_until_ms=0, held_reason="")
     txn.emit("PeerUnheld", node.peer, reason=reason)

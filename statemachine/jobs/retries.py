@@ -29,16 +29,16 @@ FREE_KILLS_LEVEL, FREE_KILLS = 3, 3
 _SIGNAL_EXIT_CODES = frozenset({129, 130, 131, 137, 143})
 
 
-def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
+def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     """Requeue a job's work item, or fail the item permanently. Return the item's new status."""
     if error_class != "lost":
-        usage.count(txn, job)
-        spending.count(txn, job)
+        usage.record_job_usage(txn, job)
+        spending.record_job_spending(txn, job)
     work = txn.work.require(job.work)
     if work.status not in LIVE_WORK:
         return work.status
     blameless = error_class in BLAMELESS or error_class == "released"
-    spared = not blameless and _is_spared(txn, work)
+    spared = not blameless and _is_free_retry(txn, work)
     # Blameless failures and spared kills refund the attempt. A job may also fail before it was reported as running.
     attempts_used = work.attempts - (work.status is WorkStatus.RUNNING) + (not blameless and not spared)
     # After an out-of-memory kill, prefer another node. Other external kills do not indicate a problem with the node.
@@ -58,7 +58,7 @@ def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     elif work.grants - work.grants_before >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
         failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=work.grants, reason=reason)
     if failure_reason:
-        _dead_letter(txn, work, failure_reason)
+        _fail_permanently(txn, work, failure_reason)
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0
@@ -70,15 +70,15 @@ def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     return WorkStatus.PENDING
 
 
-def _is_spared(txn: Txn, work: Work) -> bool:
+def _is_free_retry(txn: Txn, work: Work) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if txn.cluster.feature_level < FREE_KILLS_LEVEL:
         return False
     jobs = [txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1)]
-    return _was_killed(jobs[-1]) and sum(map(_was_killed, jobs)) <= FREE_KILLS
+    return _was_killed_externally(jobs[-1]) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
 
 
-def _was_killed(job: Job) -> bool:
+def _was_killed_externally(job: Job) -> bool:
     """Return whether an external signal killed a job. Kills by the cluster have other classes, such as `timeout`."""
     return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in _SIGNAL_EXIT_CODES
 
@@ -107,7 +107,7 @@ def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
     return "; ".join(errors[peer] for peer in sorted(errors))
 
 
-def _dead_letter(txn: Txn, work: Work, reason: str) -> None:
+def _fail_permanently(txn: Txn, work: Work, reason: str) -> None:
     failed_item = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
     txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.subject(work.spec))
     cancel_dependents(txn, failed_item)

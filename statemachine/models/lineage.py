@@ -26,10 +26,10 @@ MAX_PARAM_CHARS = 200
 MAX_STEPS = 16
 
 
-def record(txn: Txn, digest: str, work: Work, job: Job) -> None:
+def record_lineage(txn: Txn, digest: str, work: Work, job: Job) -> None:
     """Store the lineage of a model that a job has produced."""
     if txn.cluster.feature_level >= LEVEL and digest not in txn.derivations.rows:
-        txn.derivations.put(digest, describe(txn.state, work, job, digest))
+        txn.derivations.put(digest, build_lineage_record(txn.state, work, job, digest))
 
 
 def model_lineage(state: State, digest: str) -> Derivation | None:
@@ -37,7 +37,7 @@ def model_lineage(state: State, digest: str) -> Derivation | None:
     if (stored := state.derivations.get(digest)) is not None:
         return stored
     producer = find_producer(state, state.models[digest])
-    return describe(state, *producer, digest) if producer is not None else None
+    return build_lineage_record(state, *producer, digest) if producer is not None else None
 
 
 def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
@@ -49,7 +49,7 @@ def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
     return (work, job) if is_producer else None  # type: ignore[return-value]
 
 
-def describe(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
+def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
     """Build a lineage record of the code, parameters, games and machine that a job uses."""
     template = state.template(work.spec.template)
     params = {**(template.defaults if template is not None else {}), **speeds.job_params(work, job)}
@@ -64,7 +64,7 @@ def describe(state: State, work: Work, job: Job, digest: str = "") -> Derivation
         commit=project_versions.git_revision(state, version),
         node=job.peer,
         device=speeds.job_device(state, job.peer, job.gpus, job.claim),
-        cost=costs.total(costs.job_cost(state, step_job) for step_job in jobs if step_job is not None),
+        cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs if step_job is not None),
         window=_summarize_window(state, games) if games else None,
     )
 
@@ -96,12 +96,12 @@ def _summarize_window(state: State, files: list[Artifact]) -> Window:
         games=models.total(),
         oldest_ms=min(creation_times),
         newest_ms=max(creation_times),
-        models=_sources(models),
-        versions=_sources(versions, state),
+        models=_game_sources(models),
+        versions=_game_sources(versions, state),
     )
 
 
-def _sources(games: Counter[str], state: State | None = None) -> tuple[Source, ...]:
+def _game_sources(games: Counter[str], state: State | None = None) -> tuple[Source, ...]:
     """Return the sources of the games, largest first. If `state` is given, resolve code versions to Git commits."""
     ordered = sorted(games.items(), key=lambda entry: (-entry[1], entry[0]))
     listed = tuple(

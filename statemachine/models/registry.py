@@ -22,7 +22,7 @@ from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
 
-def model_of(participant: str) -> str:
+def participant_model_digest(participant: str) -> str:
     """Return the digest of a participant's model, or "" for a baseline."""
     digest, at, _ = participant.partition("@")
     return digest if at else ""
@@ -32,7 +32,9 @@ def model_of(participant: str) -> str:
 EVIDENCE_KINDS = ("gauntlet", "initial", "operator")
 
 
-def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: bool = False, parent: str = "") -> None:
+def register_candidate(
+    txn: Txn, digest: str, config: str, *, work: str = "", initial: bool = False, parent: str = ""
+) -> None:
     """Register a model as a candidate for its config. Registering identical weights again has no effect.
 
     `work` is the ID of the work item that produced the model, or "" for an imported model.
@@ -74,7 +76,7 @@ def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
     a branch that has no champion yet starts from it.
     """
     index = txn.state.index
-    related = txn.cluster.feature_level >= 4 and index.game_of(model.config) == index.game_of(config)
+    related = txn.cluster.feature_level >= 4 and index.root_config(model.config) == index.root_config(config)
     if related and config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
         return True
@@ -92,9 +94,9 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
             f"the champion of {cmd.config} is {champion[:12] or '(none)'}, but the promotion expected "
             f"{cmd.previous[:12] or '(none)'}; test the model again",
         )
-    _check_status(txn, model)
-    _check_evidence(txn, cmd, champion)
-    demote(txn, cmd.config, champion)
+    _check_promotable_status(txn, model)
+    _check_promotion_evidence(txn, cmd, champion)
+    demote_champion(txn, cmd.config, champion)
     totals = config_totals(txn, cmd.config)
     spent = {} if totals.spent is UNSET else {"spent": totals.spent}
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms, evidence=cmd.evidence, **spent)
@@ -113,7 +115,7 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
     return {"model": cmd.model, "previous": champion}
 
 
-def _check_status(txn: Txn, model: Model) -> None:
+def _check_promotable_status(txn: Txn, model: Model) -> None:
     """Refuse a promotion that the model's status does not allow."""
     name = model.digest[:12]
     if model.status is ModelStatus.FORMER:
@@ -138,7 +140,7 @@ def _promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[s
     return {"reason": cmd.evidence.note, "overruled": model.status if model.status is ModelStatus.REJECTED else ""}
 
 
-def _check_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
+def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
     evidence = cmd.evidence
     if evidence.kind not in EVIDENCE_KINDS:
         raise Refused(
@@ -154,7 +156,7 @@ def _check_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
         return
     gauntlet = txn.gauntlets.require(evidence.gauntlet)
     spec = gauntlet.spec
-    if model_of(spec.opponent) != champion:
+    if participant_model_digest(spec.opponent) != champion:
         raise Refused(
             Code.EVIDENCE,
             f"gauntlet {evidence.gauntlet!r} was played against {spec.opponent[:12]}, but the current champion is "
@@ -194,7 +196,7 @@ def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
         raise Refused(
             Code.CONFLICT, f"the file of model {cmd.model[:12]} has been deleted; roll back to a more recent champion"
         )
-    demote(txn, cmd.config, champion)
+    demote_champion(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     return {"model": cmd.model, "previous": champion}
@@ -212,7 +214,7 @@ def record_rating(txn: Txn, cmd: RecordRating) -> bool:
     return True
 
 
-def refuse(txn: Txn, cmd: RefuseModel) -> bool:
+def reject_after_baseline_check(txn: Txn, cmd: RefuseModel) -> bool:
     """Reject a candidate model that failed its baseline check. Return False if it is no longer a candidate."""
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     if model.status is not ModelStatus.CANDIDATE:
@@ -262,7 +264,7 @@ def deletable_models(state: State, config: str) -> list[Model]:
     Rejected models and candidates that could not be tested come first, followed by former champions that are too old
     for a rollback. Each group is ordered oldest first. Kept models and models that a running branch uses are excluded.
     """
-    branches = state.index.branches.get(state.index.game_of(config), {}).values()
+    branches = state.index.branches.get(state.index.root_config(config), {}).values()
     used_by_branches = {branch.model for branch in branches if not branch.finished_at_ms}
     entries = state.index.models.get(config)
     models = [
@@ -280,7 +282,7 @@ def deletable_models(state: State, config: str) -> list[Model]:
     ]
 
 
-def demote(txn: Txn, config: str, champion: str) -> None:
+def demote_champion(txn: Txn, config: str, champion: str) -> None:
     """Mark a config's champion as a former champion, unless the model belongs to another config, such as its parent."""
     if champion and txn.models.require(champion).config == config:
         txn.models.change(champion, status=ModelStatus.FORMER)

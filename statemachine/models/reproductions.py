@@ -19,14 +19,14 @@ from statemachine.schema.work import Reproduces
 from statemachine.state import State, Txn
 from statemachine.work import project_versions
 from statemachine.work import queue as work_queue
-from statemachine.work.window import inputs_of
+from statemachine.work.window import all_item_inputs
 
 WORK_TYPE = "reproduction"
 #: Maximum number of file names listed in an error message.
 MAX_LISTED_FILES = 3
 
 
-def keep(txn: Txn, cmd: KeepModel) -> bool:
+def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
     """Protect a model, its work item and that item's inputs from deletion, or remove the protection.
 
     Return False if nothing changes.
@@ -47,7 +47,7 @@ def keep(txn: Txn, cmd: KeepModel) -> bool:
     return True
 
 
-def missing(state: State, model: Model) -> str:
+def reproduction_obstacle(state: State, model: Model) -> str:
     """Explain why a model cannot be reproduced, or return "" if everything required still exists."""
     producer = find_producer(state, model)
     if producer is None:
@@ -55,20 +55,20 @@ def missing(state: State, model: Model) -> str:
             return "it was not produced by a work item in this cluster"
         return f"the work item {model.work!r} that produced it has been deleted"
     spec, version = producer[0].spec, producer[1].version
-    inputs = inputs_of(state.artifacts, producer[0])
+    inputs = all_item_inputs(state.artifacts, producer[0])
     deleted_inputs = [i.name for i in inputs if i.digest not in state.artifacts]
     if deleted_inputs:
         more = f" and {len(deleted_inputs) - MAX_LISTED_FILES} more" if len(deleted_inputs) > MAX_LISTED_FILES else ""
         return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_LISTED_FILES])}{more}"
-    if version and project_versions.of_job(state, state.template(spec.template), version) is None:
+    if version and project_versions.job_version_record(state, state.template(spec.template), version) is None:
         return f"code version {version[:12]} is no longer available for template/{spec.template}"
     return ""
 
 
-def reproduce(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
+def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     """Queue a work item that repeats a model's training job."""
     model = txn.models.require(cmd.model)
-    if reason := missing(txn.state, model):
+    if reason := reproduction_obstacle(txn.state, model):
         raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be reproduced: {reason}")
     producer = find_producer(txn.state, model)
     assert producer is not None

@@ -37,7 +37,7 @@ from statemachine.types import GpuDrain
 MAX_GPU_DRAINS = 64
 
 
-def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
+def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     """Register a new node, or a newer process (incarnation) of an existing node."""
     if cmd.peer.startswith(STORE):
         raise Refused(Code.INVALID, f"node ID {cmd.peer!r} is reserved for object stores; use a different --node-id")
@@ -102,7 +102,7 @@ def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
         )
 
 
-def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
+def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
     """Record heartbeats. Return the error code for each node whose heartbeat was refused."""
     refused: dict[str, str] = {}
     now = txn.now_ms
@@ -125,7 +125,7 @@ def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
         if beat.idle_gpus is not None and txn.cluster.feature_level >= 4:
             txn.peers.change(beat.peer, idle_gpus=beat.idle_gpus)
         for progress in beat.progress:
-            job_lifecycle.progress(txn, progress, peer=beat.peer)
+            job_lifecycle.update_job_progress(txn, progress, peer=beat.peer)
     return refused
 
 
@@ -140,7 +140,7 @@ def _require_incarnation(txn: Txn, peer: str, incarnation: int, request_name: st
     return node
 
 
-def vouch(txn: Txn, cmd: VouchForPeer) -> bool:
+def record_indirect_contact(txn: Txn, cmd: VouchForPeer) -> bool:
     node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
     if node.status is not PeerStatus.SUSPECT:
         return False
@@ -148,7 +148,7 @@ def vouch(txn: Txn, cmd: VouchForPeer) -> bool:
     return True
 
 
-def leave(txn: Txn, cmd: LeavePeer) -> bool:
+def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     """Record that a node has left, and mark its jobs as lost without waiting for their leases to expire."""
     node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the leave request")
     if node.left:
@@ -161,7 +161,7 @@ def leave(txn: Txn, cmd: LeavePeer) -> bool:
     return True
 
 
-def drain(txn: Txn, cmd: DrainPeer) -> bool:
+def set_node_draining(txn: Txn, cmd: DrainPeer) -> bool:
     node = txn.peers.require(cmd.peer)
     deadline = txn.now_ms + cmd.deadline_ms if cmd.drain and cmd.deadline_ms else 0
     txn.peers.change(
@@ -175,7 +175,7 @@ def drain(txn: Txn, cmd: DrainPeer) -> bool:
     if node.draining != cmd.drain:
         txn.emit("PeerDrained" if cmd.drain else "PeerUndrained", cmd.peer, reason=cmd.reason)
     if not cmd.drain and node.held_until_ms:
-        quarantine.release(txn, node, stored_texts.QUARANTINE_LIFTED.render(txn))
+        quarantine.end_quarantine(txn, node, stored_texts.QUARANTINE_LIFTED.render(txn))
     return cmd.drain
 
 
@@ -205,7 +205,7 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
     return True
 
 
-def remove(txn: Txn, cmd: RemovePeer) -> bool:
+def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
     node = txn.peers.require(cmd.peer)
     if node.status is PeerStatus.ALIVE or not (node.status is PeerStatus.DEAD or node.draining):
         # A running node would rejoin with its next heartbeat, and would no longer be drained.
@@ -222,7 +222,7 @@ def remove(txn: Txn, cmd: RemovePeer) -> bool:
     return True
 
 
-def on_due(txn: Txn, node: Peer) -> None:
+def handle_node_deadline(txn: Txn, node: Peer) -> None:
     """Handle one of a node's expired deadlines. Any others are handled by later calls."""
     timing = txn.state.timing
     now = txn.now_ms
@@ -239,7 +239,7 @@ def on_due(txn: Txn, node: Peer) -> None:
             txn.emit("GpuUndrained", node.peer, gpu=drain.gpu, reason=stored_texts.GPU_DRAIN_EXPIRED.render(txn))
         return
     if node.held_until_ms and node.held_until_ms <= now:
-        quarantine.release(txn, node, stored_texts.QUARANTINE_EXPIRED.render(txn))
+        quarantine.end_quarantine(txn, node, stored_texts.QUARANTINE_EXPIRED.render(txn))
         return
     if node.status is PeerStatus.ALIVE:
         txn.peers.change(node.peer, status=PeerStatus.SUSPECT)

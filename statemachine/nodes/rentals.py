@@ -28,6 +28,6 @@ def suspended_machine_types(rentals: Rentals) -> list[str]:
     return sorted(kind for kind, failures in rentals.failures.items() if failures >= MAX_TRIAL_MACHINES)
 
 
-def unknown(rentals: Rentals, machines: Collection[str]) -> list[str]:
+def untracked_machines(rentals: Rentals, machines: Collection[str]) -> list[str]:
     """Return the machines that the provider lists under this cluster's names but that are not in `machines`."""
     return [name for name, machine in rentals.machines.items() if not machine.gone and name not in machines]

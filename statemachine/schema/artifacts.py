@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
 HEURISTIC = "heuristic"
@@ -32,4 +32,4 @@ class Artifact(Struct, frozen=True, gc=False):
     #: Holders that served corrupt data. Their copies do not count until they have been verified again.
     doubted: tuple[str, ...] = ()
     #: The code version that produced the file: the digest of an uploaded version, or the commit of a node's own files.
-    version: Annotated[str | UnsetType, Since(3)] = UNSET
+    version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET

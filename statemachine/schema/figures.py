@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 
 
 class Spent(Struct, frozen=True, gc=False):
@@ -31,19 +31,19 @@ class Totals(Struct, frozen=True, gc=False):
     promotions: int = 0
     #: The value of `games` when the last training job completed. Negative for a branch that can train on older games.
     games_at_training: int = 0
-    spent: Annotated[Spent | UnsetType, Since(3)] = UNSET
+    spent: Annotated[Spent | UnsetType, SinceLevel(3)] = UNSET
     #: For a branch, the number of games that its parent had trained on when the branch started.
-    games_before: Annotated[int | UnsetType, Since(3)] = UNSET
+    games_before: Annotated[int | UnsetType, SinceLevel(3)] = UNSET
     #: The champion's rating at the leader's last fit. Recorded only for configs that have a `target_elo`.
-    champion_elo: Annotated[int | UnsetType, Since(4)] = UNSET
+    champion_elo: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
 
     @property
-    def new_games(self) -> int:
+    def untrained_game_count(self) -> int:
         """The number of games that no training job has used yet."""
         return self.games - self.games_at_training
 
     @property
-    def games_behind(self) -> int:
+    def champion_game_count(self) -> int:
         """The number of games that contributed to the champion, including those inherited from a parent config."""
         return self.games + (self.games_before or 0)
 

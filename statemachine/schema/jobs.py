@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import Needs, Output, TextEnum
 
 
@@ -89,11 +89,11 @@ class Job(Struct, frozen=True, gc=False):
     #: Unset and not serialized until the first restart, because most jobs never restart.
     restarts: Restarts | UnsetType = UNSET
     #: The number of games to play, if the item lets the machine's speed determine it.
-    games: Annotated[int | UnsetType, Since(2)] = UNSET
+    games: Annotated[int | UnsetType, SinceLevel(2)] = UNSET
     #: Number of jobs on this job's GPUs at assignment, including this job. Unset if the GPUs were not shared.
-    sharers: Annotated[int | UnsetType, Since(2)] = UNSET
+    sharers: Annotated[int | UnsetType, SinceLevel(2)] = UNSET
     #: The digest of the job's code version. Unset if the job runs the node's own files.
-    version: Annotated[str | UnsetType, Since(3)] = UNSET
+    version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET
 
     @property
     def times_restarted(self) -> int:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import MatchResult, Tally
 
 
@@ -27,7 +27,7 @@ class Match(Struct, frozen=True, gc=False):
     gauntlet: str = ""
     voided: str = ""
     #: Unset for matches that are not part of a plan.
-    counted: Annotated[InPlan | UnsetType, Since(2)] = UNSET
+    counted: Annotated[InPlan | UnsetType, SinceLevel(2)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.schema.figures import Spent
 from statemachine.types import Evidence, TextEnum
 
@@ -44,11 +44,11 @@ class Model(Struct, frozen=True, gc=False):
     #: The config's total number of self-play games when the model was created.
     games_seen: int = 0
     #: Unset if no gating match has failed.
-    failed_tests: Annotated[FailedTests | UnsetType, Since(2)] = UNSET
+    failed_tests: Annotated[FailedTests | UnsetType, SinceLevel(2)] = UNSET
     #: Whether the model and the files needed to reproduce it are exempt from the retention settings.
-    kept: Annotated[bool | UnsetType, Since(3)] = UNSET
+    kept: Annotated[bool | UnsetType, SinceLevel(3)] = UNSET
     #: The config's spending when this model became champion.
-    spent: Annotated[Spent | UnsetType, Since(3)] = UNSET
+    spent: Annotated[Spent | UnsetType, SinceLevel(3)] = UNSET
 
 
 class Source(Struct, frozen=True, gc=False):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
 
 #: The role of an SSH host, which has no agent of its own.
@@ -55,14 +55,14 @@ class Peer(Struct, frozen=True, gc=False):
     held_reason: str = ""
     #: The reason that the node gave for leaving. Empty while the node is expected to be running.
     left: str = ""
-    load: Annotated[MachineLoad | UnsetType, Since(2)] = UNSET
-    programs: Annotated[dict[str, str] | UnsetType, Since(3)] = UNSET
+    load: Annotated[MachineLoad | UnsetType, SinceLevel(2)] = UNSET
+    programs: Annotated[dict[str, str] | UnsetType, SinceLevel(3)] = UNSET
     #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
-    idle_gpus: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
+    idle_gpus: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
     #: When the node's latest drain started.
-    drained_at_ms: Annotated[int | UnsetType, Since(4)] = UNSET
+    drained_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
     #: The number of orphaned files from other clusters, by holder: this node, and the bucket that it audits.
-    orphans: Annotated[dict[str, int] | UnsetType, Since(4)] = UNSET
+    orphans: Annotated[dict[str, int] | UnsetType, SinceLevel(4)] = UNSET
 
     @property
     def lacking(self) -> dict[str, str]:

@@ -28,7 +28,7 @@ def apply_changes(config: str, changes: Mapping[str, str]) -> str:
     try:
         return _apply_changes(config, changes)
     except RecursionError as error:
-        # Match the error that `settings_of` raises on a replica that has enough stack left to decode the change.
+        # Match the error that `branch_settings` raises on a replica that has enough stack left to decode the change.
         message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
         raise ValueError(message) from error
 
@@ -39,7 +39,7 @@ def _apply_changes(config: str, changes: Mapping[str, str]) -> str:
         *steps, last = path.split(".")
         container = value
         for step in steps:
-            container = _child(container, step)
+            container = _get_or_create_child(container, step)
         if not isinstance(container, dict):
             raise ValueError(f"unknown config field {path!r}")
         container[last] = msgspec.json.decode(text)
@@ -55,7 +55,7 @@ def _apply_changes(config: str, changes: Mapping[str, str]) -> str:
     return msgspec.json.encode(value, order="sorted").decode()
 
 
-def _child(container: Any, step: str) -> Any:
+def _get_or_create_child(container: Any, step: str) -> Any:
     if isinstance(container, list):
         return next(
             (element for element in container if isinstance(element, dict) and element.get("name") == step), None
@@ -63,7 +63,7 @@ def _child(container: Any, step: str) -> Any:
     return container.setdefault(step, {}) if isinstance(container, dict) else None
 
 
-def settings_of(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
+def branch_settings(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
     """Return the settings of a branch of the config `parent`, whose JSON text is `config`.
 
     Raises ValueError if the changes are invalid for that config.
@@ -75,7 +75,7 @@ def settings_of(parent: str, config: str, changes: Mapping[str, str]) -> GameCon
 
 def disabled_settings(parent: str, config: str) -> GameConfig:
     """Return disabled settings for a branch whose changes are invalid for the parent's current settings."""
-    return replace(settings_of(parent, config, {}), enabled=False)
+    return replace(branch_settings(parent, config, {}), enabled=False)
 
 
 def changes_architecture(changes: Iterable[str]) -> bool:

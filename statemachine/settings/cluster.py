@@ -31,7 +31,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import Count, Id, Natural, Short, Text
 
 Span = Annotated[int, Meta(ge=1, le=10**12)]
@@ -74,11 +74,11 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     #: An alert is raised if items wait this long while no item of their type is running.
     alarm_after_ms: Span = 300_000
     #: Interval at which a running job's checkpoint is copied to another node. Use 0 to disable copying.
-    checkpoint_ms: Annotated[Natural, Since(4)] = 300_000
+    checkpoint_ms: Annotated[Natural, SinceLevel(4)] = 300_000
     #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
-    gpu_idle_ms: Annotated[Natural, Since(4)] = 900_000
+    gpu_idle_ms: Annotated[Natural, SinceLevel(4)] = 900_000
 
-    def lease(self, work_type: str) -> int:
+    def lease_duration_ms(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)
 
     def timeout(self, work_type: str) -> int:
@@ -212,9 +212,9 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     other_address: Short = ""
     user: Short = ""
     #: SSH jump hosts, in the format of `ssh -J`.
-    jump: Annotated[Short | UnsetType, Since(3)] = UNSET
+    jump: Annotated[Short | UnsetType, SinceLevel(3)] = UNSET
     #: The directory on the machine that contains the node's directory. If unset, the default is used.
-    folder: Annotated[Short | UnsetType, Since(3)] = UNSET
+    folder: Annotated[Short | UnsetType, SinceLevel(3)] = UNSET
     #: The path of the private key on the operator's machine.
     key_file: Short = ""
     #: The public key that the SSH server must present. If empty, the operator's known_hosts file is used.
@@ -238,7 +238,7 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     #: Set if the autoscaler launched the machine and may terminate it.
     rented: Rented | None = None
     #: The hourly cost in cents, including electricity. Null if unknown.
-    cents: Annotated[Count | None, Since(3)] = None
+    cents: Annotated[Count | None, SinceLevel(3)] = None
 
 
 class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
@@ -259,8 +259,8 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     #: Maximum hourly cost of all rented machines combined. If 0, only free machines are launched.
     budget_cents: Natural = 0
     #: Maximum cost in any 24 hours and in any 30 days. If null, only the hourly budget applies.
-    day_budget_cents: Annotated[Natural | None, Since(3)] = None
-    month_budget_cents: Annotated[Natural | None, Since(3)] = None
+    day_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
+    month_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
     #: Another machine is rented when the number of pending items per node exceeds this.
     pending_per_node: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
     #: Maximum number of machines launched in one step, and the pause between steps.
@@ -273,7 +273,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     down_pause_ms: Span = 300_000
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
-    late_ms: Annotated[Span, Since(3)] = 300_000
+    late_ms: Annotated[Span, SinceLevel(3)] = 300_000
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):

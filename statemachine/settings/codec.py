@@ -7,7 +7,7 @@ import re
 import msgspec
 from msgspec import Struct
 
-from statemachine.feature_levels import NEWEST, level_of, type_at, without_later_defaults
+from statemachine.feature_levels import NEWEST, minimum_feature_level, struct_type_at_level, without_later_defaults
 from statemachine.settings.cluster import (
     Artifacts,
     Autoscaling,
@@ -52,14 +52,14 @@ MAX_DEPTH = 64
 _BRACKETS = re.compile(r"[][{}]")
 
 
-def groups_at(level: int) -> list[str]:
+def setting_groups_at_level(level: int) -> list[str]:
     """Return the setting groups that exist at a feature level."""
     return [name for name in GROUPS if GROUP_LEVELS.get(name, 1) <= level]
 
 
-def names_at(level: int) -> str:
+def describe_setting_names(level: int) -> str:
     """Return a human-readable list of the setting names at a feature level."""
-    return ", ".join(f"{group}/NAME" if group in KEYED else group for group in groups_at(level))
+    return ", ".join(f"{group}/NAME" if group in KEYED else group for group in setting_groups_at_level(level))
 
 
 def decode(name: str, value: str, level: int = NEWEST) -> Struct:
@@ -68,8 +68,8 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
     Raises ValueError, with a message that names the setting, for any value that a release at that level rejects.
     """
     group, _, key = name.partition("/")
-    if group not in groups_at(level) or (group in KEYED) != bool(key):
-        raise ValueError(f"unknown setting {name!r}; valid settings are {names_at(level)}")
+    if group not in setting_groups_at_level(level) or (group in KEYED) != bool(key):
+        raise ValueError(f"unknown setting {name!r}; valid settings are {describe_setting_names(level)}")
     kind = GROUPS[group]
     if len(key) > MAX_KEY and kind is not Machine:
         raise ValueError(
@@ -79,12 +79,12 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
     if nesting_depth(value) > MAX_DEPTH:
         raise ValueError(f"setting {name}: the value is nested more than {MAX_DEPTH} levels deep")
     try:
-        if (older := type_at(kind, level)) is not kind:
+        if (older := struct_type_at_level(kind, level)) is not kind:
             msgspec.json.decode(value, type=older)
         decoded = msgspec.json.decode(value, type=kind)
     except msgspec.MsgspecError as error:
         raise ValueError(f"setting {name}: {error}") from error
-    problem = inconsistency(decoded)
+    problem = describe_field_conflict(decoded)
     if problem:
         raise ValueError(f"setting {name}: {problem}")
     return decoded
@@ -96,12 +96,12 @@ def is_removable(name: str, level: int = NEWEST) -> bool:
     return bool(separator) and group in REMOVAL_LEVELS and level >= REMOVAL_LEVELS[group]
 
 
-def level_needed(name: str, value: Struct) -> int:
+def required_feature_level(name: str, value: Struct) -> int:
     """Return the feature level that a cluster needs in order to accept a setting's value."""
-    return max(GROUP_LEVELS.get(name.partition("/")[0], 1), level_of(value))
+    return max(GROUP_LEVELS.get(name.partition("/")[0], 1), minimum_feature_level(value))
 
 
-def canonical(name: str, value: str, level: int) -> str:
+def canonical_json(name: str, value: str, level: int) -> str:
     """Return the normalized JSON text that the state stores for a setting. Raises ValueError like `decode`.
 
     Defaults are not filled in, so releases with different fields store the same text.
@@ -130,14 +130,14 @@ def encode_all_fields(value: Struct) -> str:
     return msgspec.json.encode(msgspec.to_builtins(value, str_keys=True), order="sorted").decode()
 
 
-def inconsistency(value: Struct) -> str:
+def describe_field_conflict(value: Struct) -> str:
     """Describe a conflict between the fields of a setting, or return an empty string if they are consistent."""
     if isinstance(value, Timing):
         if value.suspect_after_ms < 2 * value.heartbeat_ms:
             return "suspect_after_ms must be at least twice heartbeat_ms"
         if value.dead_after_ms <= value.suspect_after_ms:
             return "dead_after_ms must be longer than suspect_after_ms"
-        shortest = min(*value.lease_ms.values(), value.lease("default"))
+        shortest = min(*value.lease_ms.values(), value.lease_duration_ms("default"))
         if shortest < 3 * value.heartbeat_ms:
             return "every lease in lease_ms must be at least 3 times heartbeat_ms"
         if shortest <= value.grace_ms + 5_000:
@@ -154,13 +154,13 @@ def inconsistency(value: Struct) -> str:
             return f"the step name {min(reserved)} is reserved for a built-in stage; choose another name"
         if len(set(names)) < len(names):
             return "step names must be unique"
-        return inconsistency(value.gate)
+        return describe_field_conflict(value.gate)
     if isinstance(value, ProjectVersions) and value.find(value.selected) is None:
         return f"the selected version {value.selected[:12]} is not listed in versions"
     if isinstance(value, Template) and value.project and value.tree:
         return "tree and project cannot both be set; choose one source for the job's files"
     if isinstance(value, Template) and value.restart is not None:
-        return inconsistency(value.restart)
+        return describe_field_conflict(value.restart)
     if isinstance(value, Restart):
         if value.cap_ms < value.delay_ms:
             return f"restart.cap_ms ({value.cap_ms}) must not be below restart.delay_ms ({value.delay_ms})"

@@ -53,7 +53,7 @@ class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):
     #: The digest of the previously selected version, or empty if there was none.
     before: Short = ""
 
-    def choose(self, digest: str) -> ProjectVersions:
+    def with_selected_version(self, digest: str) -> ProjectVersions:
         """Return a copy in which `digest` is the selected version."""
         return self if digest == self.selected else replace(self, selected=digest, before=self.selected)
 

@@ -9,7 +9,7 @@ from statemachine.state import State
 REACHABLE = frozenset((PeerStatus.ALIVE, PeerStatus.SUSPECT))
 
 
-def is_unavailable(state: State, digest: str) -> bool:
+def is_artifact_unavailable(state: State, digest: str) -> bool:
     """Return whether an artifact is registered but no reachable node can serve it."""
     artifact = state.artifacts.get(digest)
     if artifact is None:

@@ -26,18 +26,18 @@ REPLICATION_LEVEL = 4
 RETAINED_CHECKPOINTS = 2
 
 
-def latest(state: State, work: Work) -> Output | None:
+def latest_checkpoint(state: State, work: Work) -> Output | None:
     """Return the checkpoint from which an unfinished work item's next job should resume, or None."""
-    return next((output for _, output in _outputs(state, work) if output.digest in state.artifacts), None)
+    return next((output for _, output in _listed_checkpoints(state, work) if output.digest in state.artifacts), None)
 
 
-def kept(state: State, work: Work) -> list[Artifact]:
+def retained_checkpoints(state: State, work: Work) -> list[Artifact]:
     """Return the artifact rows of an unfinished item's checkpoints, newest first."""
-    rows = ((job, state.artifacts.get(output.digest)) for job, output in _outputs(state, work))
+    rows = ((job, state.artifacts.get(output.digest)) for job, output in _listed_checkpoints(state, work))
     return [artifact for job, artifact in rows if artifact is not None and artifact.job == job.job]
 
 
-def is_managed(state: State, artifact: Artifact) -> bool:
+def is_deletable_checkpoint(state: State, artifact: Artifact) -> bool:
     """Return whether this module may delete an artifact. Final results and uploads of kind `checkpoint` are exempt."""
     job = state.jobs.get(artifact.job)
     if artifact.kind != KIND or job is None or job.fence != artifact.fence:
@@ -58,7 +58,7 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
     an SSH host is also excluded, because it has the same address as the host.
     """
     artifact, rules = state.artifacts.get(digest), state.artifact_rules
-    if artifact is None or not is_managed(state, artifact) or not rules.wanted(KIND):
+    if artifact is None or not is_deletable_checkpoint(state, artifact) or not rules.wanted(KIND):
         return []
     job = state.jobs[artifact.job]
     origin = state.peers.get(job.peer)
@@ -78,26 +78,26 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
     )
 
 
-def prune(txn: Txn, artifact: Artifact) -> None:
+def prune_checkpoints(txn: Txn, artifact: Artifact) -> None:
     """Delete the checkpoints that a new or newly copied checkpoint makes unnecessary."""
-    if txn.cluster.feature_level < REPLICATION_LEVEL or not is_managed(txn.state, artifact):
+    if txn.cluster.feature_level < REPLICATION_LEVEL or not is_deletable_checkpoint(txn.state, artifact):
         return
-    retained = kept(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
+    retained = retained_checkpoints(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
     replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:RETAINED_CHECKPOINTS]
     for older in retained[RETAINED_CHECKPOINTS:]:
         if older.digest not in replicated:
             txn.artifacts.delete(older.digest)
 
 
-def drop(txn: Txn, work: Work) -> None:
+def delete_item_checkpoints(txn: Txn, work: Work) -> None:
     """Delete the artifact rows of a work item's checkpoints. The rows of finished jobs are not changed."""
     if work.grants == 1 and (job := txn.jobs.get(work.job)) is not None and not job.outputs:
         return  # Fast path for the common case: a single job that saved no checkpoint.
-    for artifact in kept(txn.state, work):
+    for artifact in retained_checkpoints(txn.state, work):
         txn.artifacts.delete(artifact.digest)
 
 
-def _outputs(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
+def _listed_checkpoints(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
     """Yield the checkpoints listed by a work item's jobs, newest first, including deleted checkpoints."""
     per_job = None if state.cluster.feature_level >= REPLICATION_LEVEL else 1
     jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))

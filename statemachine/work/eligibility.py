@@ -102,12 +102,15 @@ def peer_obstacle(
         return Obstacle("slots", f"{peer.peer} is using {slots} of {facts.cpu_slots} CPU slots{required}")
     ram = sum(job.needs.ram_bytes for job in jobs)
     if needs.ram_bytes and ram + needs.ram_bytes > facts.ram_bytes:
-        text = f"{peer.peer} has {_gib(ram)} of {_gib(facts.ram_bytes)} GiB of RAM reserved"
-        return Obstacle("ram", f"{text}, and the item needs {_gib(needs.ram_bytes)} GiB")
+        text = f"{peer.peer} has {_format_gib(ram)} of {_format_gib(facts.ram_bytes)} GiB of RAM reserved"
+        return Obstacle("ram", f"{text}, and the item needs {_format_gib(needs.ram_bytes)} GiB")
     disk = sum(job.needs.disk_bytes for job in jobs)
     if needs.disk_bytes and disk + needs.disk_bytes > facts.disk_free_bytes:
-        text = f"{peer.peer} has {_gib(disk)} of {_gib(facts.disk_free_bytes)} GiB of free disk space reserved"
-        return Obstacle("disk", f"{text}, and the item needs {_gib(needs.disk_bytes)} GiB")
+        text = (
+            f"{peer.peer} has {_format_gib(disk)} of {_format_gib(facts.disk_free_bytes)} GiB "
+            "of free disk space reserved"
+        )
+        return Obstacle("disk", f"{text}, and the item needs {_format_gib(needs.disk_bytes)} GiB")
     if needs.gpus:
         free = free_gpus(peer, work_type, needs, jobs, limits)
         if len(free) < needs.gpus:
@@ -192,7 +195,7 @@ def placeable_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job]
     return [uuid for uuid in free if uuid not in instances]
 
 
-def _gib(count: int) -> str:
+def _format_gib(count: int) -> str:
     whole, tenths = divmod((10 * count + 2**29) >> 30, 10)
     return f"{whole}.{tenths}"
 

@@ -33,7 +33,7 @@ PROJECT = "project"
 MAX_LISTED_VERSIONS = 20
 
 
-def with_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
+def add_and_select_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
     """Return the project with `version` added and selected. The oldest unused versions beyond `MAX_LISTED_VERSIONS` are
     dropped.
     """
@@ -41,10 +41,10 @@ def with_version(project: ProjectVersions, version: ProjectVersion, used: Collec
     unused = [entry for entry in other_versions if entry.digest not in {project.selected, *used}]
     dropped = unused[: max(len(other_versions) + 1 - MAX_LISTED_VERSIONS, 0)]
     retained = (*(entry for entry in other_versions if entry not in dropped), version)
-    return replace(project.choose(version.digest), versions=retained)
+    return replace(project.with_selected_version(version.digest), versions=retained)
 
 
-def in_use(state: State) -> set[str]:
+def versions_in_use(state: State) -> set[str]:
     """Return the versions of live jobs and of running or recently finished branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     # A finished branch can be taken over until its retention period expires and its files are deleted.
@@ -53,12 +53,12 @@ def in_use(state: State) -> set[str]:
     return {job.version for job in jobs if job.version} | branches - {""} | state.index.kept.keys()
 
 
-def is_listed(state: State, digest: str) -> bool:
+def is_version_listed(state: State, digest: str) -> bool:
     """Return whether any project lists this code version."""
     return any(project.find(digest) is not None for project in state.projects().values())
 
 
-def selected_for(state: State, template: Template | None, config: str) -> str | UnsetType:
+def version_for_new_job(state: State, template: Template | None, config: str) -> str | UnsetType:
     """Return the code version for a new job: the branch's version if it has one, otherwise the selected version."""
     project = state.project(template.project) if template is not None and template.project else None
     if project is None:
@@ -73,11 +73,11 @@ def programs_missing_on_nodes(state: State, template: str, config: str = "") -> 
     lacking = state.index.lacking
     if not lacking:
         return ()
-    version = selected_for(state, state.template(template), config)
+    version = version_for_new_job(state, state.template(template), config)
     return tuple(name for name in (template, version) if name in lacking)
 
 
-def of_job(state: State, template: Template | None, digest: str | UnsetType) -> ProjectVersion | None:
+def job_version_record(state: State, template: Template | None, digest: str | UnsetType) -> ProjectVersion | None:
     """Return the project's record of the code version that a job runs, if any."""
     project = state.project(template.project) if template is not None and template.project else None
     return project.find(digest) if project is not None and digest else None

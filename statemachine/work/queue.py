@@ -23,11 +23,11 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import DEPENDENTS_LEVEL, State, Txn
-from statemachine.types import Input, Take, is_name
+from statemachine.types import Input, Take, is_valid_id
 from statemachine.work import checkpoints, project_versions
 from statemachine.work import window as work_window
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
-from statemachine.work.window import inputs_of
+from statemachine.work.window import all_item_inputs
 
 #: Maximum number of pending items that a claim examines at the front of each (work type, config) queue.
 CLAIM_SCAN = 512
@@ -60,7 +60,7 @@ def add(
         if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _content_conflict(cmd.work)
-    if not (is_name(cmd.work) and is_name(cmd.work_type)):
+    if not (is_valid_id(cmd.work) and is_valid_id(cmd.work_type)):
         raise Refused(
             Code.INVALID,
             f"invalid work ID {cmd.work!r} or type {cmd.work_type!r}: both must start with a letter or digit and "
@@ -109,13 +109,15 @@ def _to_stored_spec(cmd: AddWork) -> AddWork:
 
 def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
-    window = tuple(file.digest for file in work_window.window(txn.state, cmd.config, cmd.window_games, there=True))
+    window = tuple(
+        file.digest for file in work_window.select_training_window(txn.state, cmd.config, cmd.window_games, there=True)
+    )
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
     return add(txn, _to_stored_spec(cmd), window=window)
 
 
-def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
+def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
     names = {take.name for take in cmd.takes}
     if len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):
@@ -135,12 +137,12 @@ def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _content_conflict(cmd.work)
     response = add(txn, spec, cmd.takes)
-    if error := take_outputs(txn, txn.work.require(cmd.work)):
+    if error := add_dependency_outputs(txn, txn.work.require(cmd.work)):
         raise Refused(Code.INVALID, error)
     return response
 
 
-def take_outputs(txn: Txn, item: Work) -> str:
+def add_dependency_outputs(txn: Txn, item: Work) -> str:
     """Add the outputs of completed dependencies to an item's inputs. Return an error if one is missing, or else ""."""
     inputs = item.spec.inputs
     names = {i.name for i in inputs}
@@ -166,8 +168,8 @@ def pass_outputs_to_dependents(txn: Txn, producer: str) -> None:
     if producer not in txn.state.index.dependents:
         return
     for dependent in pending_dependents(txn, producer):
-        if error := take_outputs(txn, dependent):
-            cancel(txn, CancelWork(dependent.work, error[:256]))
+        if error := add_dependency_outputs(txn, dependent):
+            cancel_work_item(txn, CancelWork(dependent.work, error[:256]))
 
 
 def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
@@ -189,7 +191,7 @@ def cancel_dependents(txn: Txn, item: Work) -> None:
     names = [item.work]
     for name in names:
         for dependent in pending_dependents(txn, name):
-            _cancel(txn, dependent, reason)
+            _mark_cancelled(txn, dependent, reason)
             names.append(dependent.work)
 
 
@@ -211,7 +213,7 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
             )
 
 
-def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
+def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
     """Assign the most urgent pending items to an external worker, which runs them and renews their leases.
 
     Repeating a claim ID returns the same jobs.
@@ -238,18 +240,20 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is temporarily quarantined: {peer.held_reason}")
     response: list[dict[str, object]] = []
     exclusive: set[tuple[str, str]] = set()
-    for _, _, name in _queued(txn, cmd):
+    for _, _, name in _claimable_entries(txn, cmd):
         item = txn.work.rows[name]
         if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
             continue
         spec = item.spec
-        if (spec.needs is not None or spec.template) and not allows_worker(txn.state.needs_of(spec), cmd.peer, peer):
+        if (spec.needs is not None or spec.template) and not allows_worker(
+            txn.state.resource_needs(spec), cmd.peer, peer
+        ):
             continue
         if spec.work_type in EXCLUSIVE_TYPES:
             if (spec.work_type, spec.config) in exclusive:
                 continue
             exclusive.add((spec.work_type, spec.config))
-        job = grant(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
+        job = create_fenced_job(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
         response.append(claim_response(txn.state, job, item))
         if len(response) >= cmd.limit:
             break
@@ -267,7 +271,7 @@ def has_active_worker(state: State, work_type: str, config: str) -> bool:
     )
 
 
-def _queued(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
+def _claimable_entries(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
     """Return the queue entries that match a claim, most urgent first across all requested work types and configs."""
     classes = txn.state.index.classes
     queues = [
@@ -290,14 +294,16 @@ def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
         "work_type": spec.work_type,
         "config": spec.config,
         "params": speeds.job_params(item, job),
-        "inputs": {i.name: i.digest for i in inputs_of(state.artifacts, item)} if spec.inputs or item.window else {},
+        "inputs": {i.name: i.digest for i in all_item_inputs(state.artifacts, item)}
+        if spec.inputs or item.window
+        else {},
         "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,
         "timeout_ms": job.timeout_ms,
     }
 
 
-def place(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
+def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
     """Assign a pending work item to a node's agent, if the placement is still valid."""
     item = txn.work.require(cmd.work)
     check_transition(item, WorkStatus.CLAIMED)
@@ -317,7 +323,7 @@ def place(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
             "or add it again with a template",
         )
     state = txn.state
-    needs = state.needs_of(item.spec)
+    needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
     obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live) or peer_obstacle(
         peer,
@@ -338,24 +344,30 @@ def place(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
             f"expected {gpu_count} of the GPUs that "
             f"are free on {cmd.peer!r}, which are {free}",
         )
-    job = grant(txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason)
+    job = create_fenced_job(
+        txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason
+    )
     return {"job": job.job, "fence": job.fence}
 
 
-def grant(txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus: tuple[str, ...], placed: str) -> Job:
+def create_fenced_job(
+    txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus: tuple[str, ...], placed: str
+) -> Job:
     """Create a work item's next job, with a fencing token that has never been used."""
     spec = item.spec
     timing = txn.state.timing
     now = txn.now_ms
     name = f"{spec.work}.{item.grants + 1}"
-    sharers = speeds.sharers(txn, peer, gpus)
+    sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus)
     games: int | UnsetType = UNSET
     if "games" in spec.params:
-        games = speeds.games_for(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
+        games = speeds.choose_game_count(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
     version: str | UnsetType = item.reproduces.version if item.reproduces else ""
     if not version:
         template = txn.state.template(spec.template)
-        version = project_versions.selected_for(txn.state, template, spec.config) if template is not None else UNSET
+        version = (
+            project_versions.version_for_new_job(txn.state, template, spec.config) if template is not None else UNSET
+        )
     job = Job(
         job=name,
         work=spec.work,
@@ -367,9 +379,9 @@ def grant(txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus
         desired=_RUN,
         actual=_GRANTED,
         granted_at_ms=now,
-        lease_ms=timing.lease(spec.work_type),
+        lease_ms=timing.lease_duration_ms(spec.work_type),
         renewed_at_ms=now,
-        needs=txn.state.needs_of(spec),
+        needs=txn.state.resource_needs(spec),
         timeout_ms=spec.timeout_ms or timing.timeout(spec.work_type),
         claim=claim,
         gpus=gpus,
@@ -384,7 +396,7 @@ def grant(txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus
     return job
 
 
-def cancel(txn: Txn, cmd: CancelWork) -> str:
+def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     """Cancel a work item. Its live job, if any, is asked to stop, and the job's result is discarded."""
     item = txn.work.require(cmd.work)
     if item.status is WorkStatus.CANCELLED:
@@ -395,17 +407,17 @@ def cancel(txn: Txn, cmd: CancelWork) -> str:
     if live:
         job = txn.jobs.require(item.job)
         txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
-    cancel_dependents(txn, _cancel(txn, item, reason))
+    cancel_dependents(txn, _mark_cancelled(txn, item, reason))
     return WorkStatus.CANCELLED
 
 
-def _cancel(txn: Txn, item: Work, reason: str) -> Work:
+def _mark_cancelled(txn: Txn, item: Work, reason: str) -> Work:
     cancelled_item = txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("WorkCancelled", item.work, reason=reason, **txn.subject(item.spec))
     return cancelled_item
 
 
-def retry(txn: Txn, cmd: RetryWork) -> str:
+def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     item = txn.work.require(cmd.work)
     if item.status is WorkStatus.PENDING:
         return item.status
@@ -423,7 +435,7 @@ def retry(txn: Txn, cmd: RetryWork) -> str:
     if spec.unique and (holder := txn.state.index.unique.get(spec.unique)):
         raise Refused(Code.CONFLICT, f"work item {holder!r} now has the unique name {spec.unique!r}")
     check_dependencies(txn, spec)
-    if error := take_outputs(txn, item):
+    if error := add_dependency_outputs(txn, item):
         raise Refused(Code.INVALID, error)
     now = txn.now_ms
     txn.work.change(
@@ -443,7 +455,7 @@ def retry(txn: Txn, cmd: RetryWork) -> str:
     return WorkStatus.PENDING
 
 
-def on_due(txn: Txn, item: Work) -> None:
+def handle_item_deadline(txn: Txn, item: Work) -> None:
     """Expire a pending item whose TTL has passed, or delete a finished item and its jobs after the retention period."""
     if item.status is WorkStatus.PENDING:
         waited_ms = txn.now_ms - item.created_at_ms
@@ -453,7 +465,7 @@ def on_due(txn: Txn, item: Work) -> None:
         cancel_dependents(txn, expired_item)
         return
     if item.status is not WorkStatus.COMPLETED:
-        checkpoints.drop(txn, item)
+        checkpoints.delete_item_checkpoints(txn, item)
     for number in range(1, item.grants + 1):
         txn.jobs.delete(f"{item.work}.{number}")
     txn.work.delete(item.work)

@@ -16,33 +16,33 @@ from statemachine.schema.figures import Totals
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.work.availability import is_unavailable
+from statemachine.work.availability import is_artifact_unavailable
 
 
-def games_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
+def name_window_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
     """Name the files of a window `games-0000.EXT` and so on, so that their names sort in the given order."""
     width = max(4, len(str(len(digests) - 1)))
     rows = [artifacts.get(digest) for digest in digests]
     return tuple(
-        Input(f"games-{number:0{width}d}.{_extension(artifact.name if artifact is not None else '')}", digest)
+        Input(f"games-{number:0{width}d}.{_file_extension(artifact.name if artifact is not None else '')}", digest)
         for number, (artifact, digest) in enumerate(zip(rows, digests, strict=True))
     )
 
 
-def _extension(path: str) -> str:
+def _file_extension(path: str) -> str:
     """Return a file's extension. Default: `npz`, which the built-in workloads use."""
     stem, _, extension = path.rpartition("/")[2].rpartition(".")
     return extension if stem and extension else "npz"
 
 
-def inputs_of(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Input, ...]:
+def all_item_inputs(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Input, ...]:
     """Return all inputs of a work item: the files of its training window, followed by its explicit inputs."""
     if not work.window:
         return work.spec.inputs
-    return (*games_inputs(artifacts, work.window), *work.spec.inputs)
+    return (*name_window_inputs(artifacts, work.window), *work.spec.inputs)
 
 
-def window(state: State, config: str, games: int, *, there: bool = False) -> list[Artifact]:
+def select_training_window(state: State, config: str, games: int, *, there: bool = False) -> list[Artifact]:
     """Return the newest self-play files of a config that together contain at least `games` games, oldest first.
 
     If `there` is true, include only files that a reachable node can serve.
@@ -51,9 +51,9 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
     total = 0
     # Cache availability by holder set, because thousands of files share a few sets of holders.
     usable_by_holders: dict[str, bool] = {}
-    for _, digest, _, count, _, holders in games_for(state, config):
+    for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
-            usable_by_holders[holders] = not (there and is_unavailable(state, digest))
+            usable_by_holders[holders] = not (there and is_artifact_unavailable(state, digest))
         if not usable_by_holders[holders]:
             continue
         files.append(state.artifacts[digest])
@@ -63,7 +63,7 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
     return files[::-1]
 
 
-def games_for(state: State, config: str) -> Iterator[GamesEntry]:
+def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:
     """Return the self-play files that a config trains on, newest first, including those of branches that it took over.
 
     A branch also uses its parent's files from before the branch started, and its group's files if the group shares
@@ -77,7 +77,7 @@ def games_for(state: State, config: str) -> Iterator[GamesEntry]:
     files = (reversed(state.index.games.get(key, ())) for key in (config, *source_branches))
     if branch is None:
         return merge(*files, reverse=True)
-    inherited = dropwhile(lambda file: file[0] > branch.seq, games_for(state, branch.spec.parent))
+    inherited = dropwhile(lambda file: file[0] > branch.seq, trainable_game_files(state, branch.spec.parent))
     return merge(*files, inherited, reverse=True)
 
 
@@ -100,6 +100,6 @@ def totals_with_shared_games(state: State, config: str) -> Totals | None:
     sharing_branches = _game_sharing_branches(state, branch)
     games = totals.games + sum(state.totals[row.branch].games for row in sharing_branches)
     new_games = games - totals.games_at_training
-    if usage.mostly_trains(state, (config, *(row.branch for row in sharing_branches))):
+    if usage.is_training_dominant(state, (config, *(row.branch for row in sharing_branches))):
         new_games //= 1 + sum(row.status is BranchStatus.RUNNING for row in sharing_branches)
     return replace(totals, games=games, games_at_training=games - new_games)

@@ -15,7 +15,7 @@ import time
 from executors.workloads import games, players
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.play import ModelPlayer
-from ringrift_cluster.config.settings_profiles import fleet_sizes
+from ringrift_cluster.config.settings_profiles import fleet_hyperparameters
 
 CONFIGS = ("connect4_2p", "hex8_2p", "hex8_4p", "square19_2p", "hexagonal_4p")
 ROUNDS = 8
@@ -26,7 +26,7 @@ def main() -> None:
     print(f"{'config':<14} {'net':>8} {'median s':>9} {'longest s':>10} {'positions a move':>17}")
     for config in sys.argv[1:] or CONFIGS:
         game = games.load(config)
-        sizes = fleet_sizes(config.rpartition("_")[0], game.players)
+        sizes = fleet_hyperparameters(config.rpartition("_")[0], game.players)
         network = players.network(
             NetSpec(config, sizes.channels, sizes.blocks, lines=sizes.lines == "on"), game, chosen
         )

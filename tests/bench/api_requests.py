@@ -21,10 +21,10 @@ from tempfile import TemporaryDirectory
 import psutil
 import uvicorn
 
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, Process, Services
+from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine import settings as st
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
@@ -47,8 +47,8 @@ def serve(port_of: socket.socket, folder: str) -> None:
         replica=replica,
         heartbeats=NoHeartbeats(),
         agent=lambda: AgentStatus(True),
-        files=Files(BlobStore(Path(folder)), Logs(Path(folder))),
-        process=Process(lambda order: None),
+        files=Files(BlobStore(Path(folder)), JobLogReader(Path(folder))),
+        process=NodeProcessControl(lambda order: None),
     )
     config = uvicorn.Config(
         create_app(services),

@@ -31,8 +31,8 @@ import psutil
 
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
-from executors.agent.reconcile import Capacity, LocalJob, Phase, plan, read_agent_view
-from executors.machine.disk_floor import DiskFloor
+from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, plan_job_actions, read_agent_view
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import boot_id
 from executors.process import control as process_control
 from executors.process import shim, shim_client
@@ -51,7 +51,9 @@ QUIET = Timing(grace_ms=2_000)
 
 
 def agent(cluster: MemoryCluster, data: Path) -> Agent:
-    options = AgentOptions(cpu_slots=512, starts_per_s=10_000.0, max_processes=512, disk_floor=DiskFloor(0.0, 0))
+    options = AgentOptions(
+        cpu_slots=512, starts_per_s=10_000.0, max_processes=512, disk_floor=FreeSpaceThreshold(0.0, 0)
+    )
     return Agent(
         cluster, cluster.heartbeat, peer="n1", address="http://n1:1", role="worker", data_dir=data, options=options
     )
@@ -64,9 +66,9 @@ def quantiles(values: list[float]) -> str:
 
 
 def program_s(*words: str) -> float:
-    began = shim.boot_s()
+    began = shim.seconds_since_boot()
     subprocess.run([sys.executable, "-I", "-S", *words], stderr=subprocess.DEVNULL, check=False)
-    return shim.boot_s() - began
+    return shim.seconds_since_boot() - began
 
 
 async def measure(starts: int, jobs: int, data: Path) -> None:
@@ -78,7 +80,7 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
 
     def start(folder: Path, *rest: Any) -> process_control.ProcessIdentity:
         process = real(folder, *rest)
-        begun[folder.name] = shim.boot_s()
+        begun[folder.name] = shim.seconds_since_boot()
         return process
 
     shim_client.start = start
@@ -89,12 +91,12 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     to_shim, to_program, empty, idle = [], [], [], []
     for number in range(starts):
         cluster.add(f"s{number}", "sleep")
-        placed = shim.boot_s()
+        placed = shim.seconds_since_boot()
         job = cluster.place(f"s{number}", "n1")
         folder = data / "jobs" / f"{job.job}-{job.fence}"
         await eventually((folder / "pids.json").exists)
         to_shim.append(begun[folder.name] - placed)
-        to_program.append((folder / "pids.json").stat().st_mtime - (time.time() - shim.boot_s() + placed))
+        to_program.append((folder / "pids.json").stat().st_mtime - (time.time() - shim.seconds_since_boot() + placed))
         empty.append(program_s("-c", "pass"))
         idle.append(program_s(shim.__file__, "/nonexistent"))
     print(f"interpreter     {quantiles(empty)}")
@@ -108,14 +110,14 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     await eventually(lambda: one.status().running == jobs, 120)
     await eventually(lambda: len(list((data / "jobs").glob("*/pids.json"))) == jobs, 120)
 
-    began = shim.boot_s()
+    began = shim.seconds_since_boot()
     await one.stop()
     await life
     two = agent(cluster, data)
-    began = shim.boot_s()
+    began = shim.seconds_since_boot()
     life = asyncio.create_task(two.run())
     await eventually(lambda: two.status().running == jobs, 60)
-    print(f"adoption        {jobs} jobs in {(shim.boot_s() - began) * 1000:.0f} ms")
+    print(f"adoption        {jobs} jobs in {(shim.seconds_since_boot() - began) * 1000:.0f} ms")
     await eventually(lambda: two.status().joined)
 
     shims = [psutil.Process(a.process.pid) for a in two.runners.values() if a.process]
@@ -141,12 +143,12 @@ def measure_plan(count: int) -> None:
     for number in range(count):
         cluster.add(f"w{number}", "sleep")
         cluster.place(f"w{number}", "n1")
-    held = [LocalJob(j.job, j.fence, j.work, Phase.RUNNING, 0.0) for j in cluster.state.jobs.values()]
+    held = [LocalJob(j.job, j.fence, j.work, LocalJobPhase.RUNNING, 0.0) for j in cluster.state.jobs.values()]
     took = []
     for _ in range(200):
         began = time.perf_counter()
         view = read_agent_view(cluster.state, "n1")
-        assert plan([a.job for a in view.assignments], held, 1.0, Capacity()) == []
+        assert plan_job_actions([a.job for a in view.assignments], held, 1.0, StartCapacity()) == []
         took.append(time.perf_counter() - began)
     print(f"pass, {count} jobs  {quantiles(took)}")
 

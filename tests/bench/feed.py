@@ -44,7 +44,7 @@ class Message:
 
     indexes: list[int]
     chain: bytes
-    due_ms: list[int]
+    row_deadline_ms: list[int]
 
 
 class Seen:
@@ -127,7 +127,7 @@ class Follower(asyncio.Protocol):
                 seen.wrong.append(f"entry {message.indexes[0]} came after entry {self._after}")
             self._after, self._chain = message.indexes[-1], message.chain
             now_ms, late_ms = int(time.monotonic() * 1000), seen.late_ms
-            for due_ms in message.due_ms:
+            for due_ms in message.row_deadline_ms:
                 late_ms[min(max(now_ms - due_ms, 0), LONGEST_MS)] += 1
         elif message.chain != self._chain:
             seen.wrong.append(f"another chain was told at entry {self._after}")

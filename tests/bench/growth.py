@@ -22,14 +22,14 @@ from typing import Any, TypeVar
 
 import httpx
 
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, Process, Services
+from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.figures import state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.matches import RecordMatch
 from statemachine.replica import Read
 from statemachine.state import State
@@ -103,8 +103,8 @@ class Bench:
             replica=self.replica,
             heartbeats=NoHeartbeats(),
             agent=lambda: AgentStatus(True),
-            files=Files(BlobStore(folder), Logs(folder)),
-            process=Process(lambda order: None),
+            files=Files(BlobStore(folder), JobLogReader(folder)),
+            process=NodeProcessControl(lambda order: None),
         )
         transport = httpx.ASGITransport(create_app(self.services))
         self.http = httpx.AsyncClient(transport=transport, base_url="http://a", timeout=600)
@@ -156,7 +156,7 @@ async def costs(size: Size, only: str) -> dict[str, Cost]:
 
 def _policies() -> Iterator[tuple[str, Callable[[State], object]]]:
     yield from ((f"policy {name}", policy) for name, (policy, _) in POLICIES.items())
-    yield "alarms", alarms
+    yield "alarms", active_alarms
     yield "figures of a minute", state_metrics
 
 

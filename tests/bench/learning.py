@@ -27,8 +27,8 @@ from executors.workloads.nn.dataset import Window
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.shards import Positions
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES, Sizes, game_config
-from ringrift_cluster.controllers.training.train import schedule
-from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.training.train import scheduled_training_params
+from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine.schema.figures import Totals
 from statemachine.types import Needs
 from tests.bench import strength
@@ -80,10 +80,10 @@ class Learner:
         total = len(played) * count
         params = {
             **rules.stage.params,
-            **schedule(rules, Totals(self.game.key, games=total, games_at_training=before)),
+            **scheduled_training_params(rules, Totals(self.game.key, games=total, games_at_training=before)),
             **self.params,
         }
-        used = -(-window_games(rules, total) // count)
+        used = -(-window_size_in_games(rules, total) // count)
         words = [f"--{name.replace('_', '-')}={value}" for name, value in params.items()]
         arguments = training.parser().parse_args(["--config", self.game.key, "--seed", str(self.seed), *words])
         positions, device = Positions.join(played[-used:]), net.prepare(1, "cpu")

@@ -126,11 +126,11 @@ def in_process(items: int, ended: float) -> None:
         gc.collect()
     for _ in range(3):
         with timed("freeze"):
-            frozen = snapshot_format.freeze(machine)
+            frozen = snapshot_format.freeze_state(machine)
         frozen.release()
     file = io.BytesIO()
     with timed("snapshot written"):
-        snapshot_format.write(frozen, snapshot_format.header(frozen, "bench", (NAME,)), file)
+        snapshot_format.write(frozen, snapshot_format.build_header(frozen, "bench", (NAME,)), file)
     print(f"  the snapshot has {file.tell() / 1e6:.0f} MB")
     del frozen, machine
     gc.collect()

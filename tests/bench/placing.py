@@ -22,7 +22,7 @@ import httpx
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.manager import Controllers
+from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork
@@ -149,7 +149,7 @@ def by_virtual_time(nodes: int, waiting: int) -> None:
     gc.freeze()
     state = replica.machine.state
     http = httpx.AsyncClient()
-    controllers = Controllers(cast(Any, replica), http=http, monotonic_s=time.thread_time)
+    controllers = ControllerManager(cast(Any, replica), http=http, monotonic_s=time.thread_time)
 
     async def live() -> None:
         for part in batches(nodes):

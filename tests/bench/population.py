@@ -20,11 +20,11 @@ from statistics import fmean
 
 from executors.workloads.shards import Positions
 from ringrift_cluster.controllers.experiments.population_rules import (
+    choose_member_replacement,
     games_of_round,
     initial_values,
-    replacement,
-    varied_setting,
-    vary,
+    mutate_setting_value,
+    parse_setting_range,
 )
 from statemachine.commands.populations import ROUNDS
 from tests.bench import matches, strength
@@ -41,7 +41,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, default=Path("models"))
     chosen = parser.parse_args()
-    rates, rng = varied_setting(RATE, chosen.rates), Random(chosen.seed)
+    rates, rng = parse_setting_range(RATE, chosen.rates), Random(chosen.seed)
     members = {
         str(n): Learner(strength.CONFIG, 1_000 * (1 + chosen.seed) + n, {RATE: value})
         for n, value in enumerate(initial_values(rates, SIZE, rng))
@@ -58,11 +58,11 @@ def main() -> None:
             rounds = due
             ratings = _round(members, 1_000 * chosen.seed + rounds)
             strongest = max(ratings, key=lambda name: ratings[name][0])
-            found = replacement(ratings)
+            found = choose_member_replacement(ratings)
             if found is not None:
                 member = members[found.weakest]
                 member.network = copy.deepcopy(members[strongest].network)
-                member.params = {RATE: vary(rates, members[strongest].params[RATE], rng)}
+                member.params = {RATE: mutate_setting_value(rates, members[strongest].params[RATE], rng)}
             print(
                 f"{time.process_time():>5.0f} s, {len(played) * count:>6} games:",
                 *(f"{name} {ratings[name][0]:+.0f} ({members[name].params[RATE]})" for name in members),

@@ -27,12 +27,12 @@ from pathlib import Path
 
 import httpx
 
-from executors.jobs.logs import Logs
-from executors.storage.fetch import Transfers
+from executors.jobs.logs import JobLogReader
+from executors.storage.fetch import ArtifactDownloader
 from executors.storage.store import BlobStore
-from ringrift_cluster.api.context import Files, Process, Services
-from ringrift_cluster.api.server import http_server
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections
+from ringrift_cluster.api.context import Files, NodeProcessControl, Services
+from ringrift_cluster.api.server import create_http_server
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker
 from ringrift_cluster.node import interpreter_tuning
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.cluster import ChangeSetting
@@ -51,13 +51,13 @@ def serve(root: Path, listener: socket.socket) -> None:
         replica=replica,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
-        files=Files(BlobStore(root), Logs(root)),
-        process=Process(lambda order: None),
+        files=Files(BlobStore(root), JobLogReader(root)),
+        process=NodeProcessControl(lambda order: None),
     )
     # Raise the limit so that every round downloads from this server; earlier recipients do not serve the file here.
     replica.run(ChangeSetting("artifacts", '{"copies_per_holder": 10000}'))
     interpreter_tuning.tune()
-    server = http_server(services, Connections(ConnectionLimits()), None)
+    server = create_http_server(services, ConnectionTracker(ConnectionLimits()), None)
     asyncio.run(server.serve(sockets=[listener]))
 
 
@@ -94,7 +94,7 @@ def by_curl(url: str, digest: str) -> float:
 async def by_fetch(url: str, digest: str, size: int, root: Path) -> float:
     with ThreadPoolExecutor(4) as pool:
         async with httpx.AsyncClient(timeout=30) as http:
-            transfers = Transfers(BlobStore(root, pool), http, "b")
+            transfers = ArtifactDownloader(BlobStore(root, pool), http, "b")
             item = ResolvedInput("", digest, size, (("a", url),))
 
             async def again() -> ResolvedInput:

@@ -50,7 +50,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="templates, separated by commas; what they need runs as well")
     parser.add_argument("--limit-s", type=float, default=900, help="for one template")
     chosen = parser.parse_args()
-    found = manifest.find(chosen.checkout.absolute(), str(chosen.python.absolute()))
+    found = manifest.load_project(chosen.checkout.absolute(), str(chosen.python.absolute()))
     made: dict[tuple[str, str], Path] = {}
     failures = 0
     place = Path(tempfile.mkdtemp(prefix="ringrift-scripts-"))
@@ -60,7 +60,10 @@ def main() -> int:
             failures += 1
             continue
         template = replace(
-            manifest.placed(manifest.builtin_template(name), found.checkout, str(chosen.python.absolute())), nice=19
+            manifest.template_for_checkout(
+                manifest.builtin_template(name), found.checkout, str(chosen.python.absolute())
+            ),
+            nice=19,
         )
         params = {k: v.format(games=chosen.games) for k, v in params.items()} | {"seed": "1"}
         inputs = {k: made[maker] for k, maker in needed.items()}

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from executors.machine.gpu.nvml import NvmlScanner, Scan
+from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
@@ -77,7 +77,7 @@ def test_only_granted_gpus_are_examined(
         return []
 
     offered: list[str] = []
-    monkeypatch.setattr(NvmlScanner, "scan", lambda _: Scan((Gpu("GPU-0"), Gpu("GPU-1"))))
+    monkeypatch.setattr(NvmlScanner, "scan", lambda _: GpuScanResult((Gpu("GPU-0"), Gpu("GPU-1"))))
     monkeypatch.setattr("ringrift_cluster.node.doctor.gpus.check_gpus", record)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
     doctor("--data-dir", str(tmp_path))

@@ -68,7 +68,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
     finally:
         made.stop()
         for path in folder.glob("roots/*/*/jobs/*"):
-            shim.end_group(0, str(path))
+            shim.kill_process_group(0, str(path))
         for server in servers:
             server.kill()
 

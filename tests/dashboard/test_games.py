@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from executors.agent.interactive.show import NotShown
+from executors.agent.interactive.show import GameDisplayError
 from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
@@ -31,7 +31,7 @@ GAMES = {1: TEXT, 2: HEXAGONS, 3: SQUARES}
 def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         if number not in GAMES:
-            raise NotShown("broken-viewer")
+            raise GameDisplayError("broken-viewer")
         return GAMES[number]
 
     services.files.read_game = read_game

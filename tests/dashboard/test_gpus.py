@@ -6,7 +6,7 @@ import re
 
 from click.testing import CliRunner
 
-from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
@@ -30,7 +30,7 @@ def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, repli
         PlaceWork("big", node_id, 1, gpus=(gpu.uuid,)),
     )
     services.gpus = lambda: [
-        Telemetry(gpu, GpuReading(12 * GIB, 24 * GIB, 93, 71), 2 * GIB, False, {"big.1": 10 * GIB})
+        GpuTelemetry(gpu, GpuReading(12 * GIB, 24 * GIB, 93, 71), 2 * GIB, False, {"big.1": 10 * GIB})
     ]
     with served(create_app(services)) as url:
         page.open(f"{url}/#node/{node_id}")

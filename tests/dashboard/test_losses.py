@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from executors.tracking.tensorboard import Point
+from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer
@@ -19,7 +19,7 @@ from tests.support.trainings import add_losses, begin_training
 
 
 def report_losses(services: Services, generation: int, steps: range) -> None:
-    points = [Point(step, 1e9 + step, {"policy_loss": 3 / (1 + step), "value_loss": 0.5}) for step in steps]
+    points = [ScalarPoint(step, 1e9 + step, {"policy_loss": 3 / (1 + step), "value_loss": 0.5}) for step in steps]
     add_losses(services.files.logs.data_dir, CONFIG, generation, points)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
@@ -48,7 +48,7 @@ for line in sys.stdin:
 def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]:  # noqa: F811
     path = tmp_path / "program.py"
     path.write_text(PROGRAM)
-    program = GameProgram(tmp_path / "played", Template(argv=("{python}", str(path))), path, CONFIG, {})
+    program = EngineProcess(tmp_path / "played", Template(argv=("{python}", str(path))), path, CONFIG, {})
 
     async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         return await asyncio.to_thread(program.play, moves, player)

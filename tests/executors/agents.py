@@ -10,7 +10,7 @@ from typing import Any
 
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import control as process_control
 from executors.process import shim
 from statemachine.schema.jobs import Job
@@ -18,7 +18,7 @@ from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from tests.executors.memory import QUICK, MemoryCluster, eventually
 
-NO_FLOOR = DiskFloor(percent=0.0, free_bytes=0)
+NO_FLOOR = FreeSpaceThreshold(percent=0.0, free_bytes=0)
 
 
 OPTIONS = AgentOptions(
@@ -119,7 +119,7 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
         if not one.task.done():
             cluster.cut = False
             for attempt in one.agent.runners.values():
-                attempt.disown()
+                attempt.kill_unassigned_job()
             await eventually(lambda: not any(a.is_alive for a in one.agent.runners.values()))
             await one.agent.stop()
         await asyncio.gather(one.task, return_exceptions=True)
@@ -129,7 +129,9 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
 
 def strays_of(data_dir: Path) -> list[int]:
     folders = [str(p) for p in (data_dir / "jobs").iterdir()]
-    return [pid for f in folders for pid in (*shim.find_marked(f), *shim.find_marked(f, process_control.SHIM_VARIABLE))]
+    return [
+        pid for f in folders for pid in (*shim.find_job_pids(f), *shim.find_job_pids(f, process_control.SHIM_VARIABLE))
+    ]
 
 
 def program(code: str, **more: Any) -> Template:

@@ -12,10 +12,10 @@ from typing import Any
 import httpx
 
 from executors.agent.context import AgentOptions
-from executors.agent.reconcile import Phase
+from executors.agent.reconcile import LocalJobPhase
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.drivers.ssh.login import SshTarget
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage.store import BlobStore
 from statemachine import settings
@@ -33,7 +33,7 @@ OPTIONS = AgentOptions(
     upkeep_every_s=0.1,
     progress_every_s=0.05,
     margin_s=0.5,
-    disk_floor=DiskFloor(percent=0.0, free_bytes=0),
+    disk_floor=FreeSpaceThreshold(percent=0.0, free_bytes=0),
     starts_per_s=1000.0,
 )
 
@@ -113,7 +113,7 @@ class Site:
         return list(jobs.iterdir()) if jobs.is_dir() else []
 
     def living(self) -> list[int]:
-        return [pid for folder in self.over_there() for pid in shim.find_marked(str(folder))]
+        return [pid for folder in self.over_there() for pid in shim.find_job_pids(str(folder))]
 
     def place(self, work: str, template: Template, **more: Any) -> Any:
         self.cluster.setting("template/t", template)
@@ -132,9 +132,9 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
         await one.joined()
         yield one
         for attempt in (left := one.runners):
-            attempt.disown()
+            attempt.kill_unassigned_job()
         # The program of an attempt that is still being prepared may already be running.
-        await eventually(lambda: not any(a.is_alive or a.phase is Phase.PREPARING for a in left))
+        await eventually(lambda: not any(a.is_alive or a.phase is LocalJobPhase.PREPARING for a in left))
     finally:
         await one.crash()
         await one.http.aclose()

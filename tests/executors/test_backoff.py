@@ -18,6 +18,6 @@ def test_jitter_shortens_a_delay_by_up_to_half() -> None:
 
 
 def test_loop_delay_follows_its_consecutive_failures() -> None:
-    assert list(islice(BACKOFF.pauses(), 8)) == [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0]
-    jittered = list(islice(BACKOFF.pauses(random.Random(1)), 8))
-    assert all(whole / 2 <= pause < whole for pause, whole in zip(jittered, BACKOFF.pauses(), strict=False))
+    assert list(islice(BACKOFF.retry_delays(), 8)) == [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0]
+    jittered = list(islice(BACKOFF.retry_delays(random.Random(1)), 8))
+    assert all(whole / 2 <= pause < whole for pause, whole in zip(jittered, BACKOFF.retry_delays(), strict=False))

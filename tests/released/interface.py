@@ -25,21 +25,21 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import executors.workloads
 from executors.agent.ssh_gateway import Gateway
-from executors.jobs.logs import Logs
-from executors.machine.gpu.health import Telemetry
+from executors.jobs.logs import JobLogReader
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
 from ringrift_cluster import client
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import AgentStatus, Files, Process, Services
+from ringrift_cluster.api.context import AgentStatus, Files, NodeProcessControl, Services
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.config.node_settings import Settings
-from ringrift_cluster.connections.limits import Connections
+from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.node.lifecycle import LoopMonitor
 from ringrift_cluster.node.local_agent import LocalAgent
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.old_names import MOVED
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
@@ -60,18 +60,18 @@ async def answers(directory: Path, *paths: str) -> list[str]:
         def hire(cluster_id: str) -> Any:
             raise AssertionError("nobody is hired here")
 
-        sealed = Tls(Authority(directory / "pki").issue("a")).metrics()
+        sealed = NodeTlsContexts(Authority(directory / "pki").issue("a")).metrics()
         gateway = Gateway.metrics(SimpleNamespace(hosts={}))  # type: ignore[arg-type]
         own = {**voter.counters.metrics(), **LocalAgent(voter, hire).metrics(), **LoopMonitor(None).metrics()}
         scaling = Autoscaler.metrics(SimpleNamespace(decision=None))  # type: ignore[arg-type]
-        own |= {**sealed, **Connections().metrics(), **gateway, **scaling}
+        own |= {**sealed, **ConnectionTracker().metrics(), **gateway, **scaling}
     services = Services(
         replica=replica,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
-        gpus=lambda: [Telemetry(Gpu("GPU-0"), GpuReading(9, 80, 93, 71), 0, False)],
-        files=Files(BlobStore(directory / "blobs"), Logs(directory)),
-        process=Process(lambda order: None, counters=lambda: own),
+        gpus=lambda: [GpuTelemetry(Gpu("GPU-0"), GpuReading(9, 80, 93, 71), 0, False)],
+        files=Files(BlobStore(directory / "blobs"), JobLogReader(directory)),
+        process=NodeProcessControl(lambda order: None, counters=lambda: own),
     )
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:

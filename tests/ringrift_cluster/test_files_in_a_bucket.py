@@ -48,7 +48,7 @@ def run(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Callable[..
 def gone(node: Node) -> None:
     """Remove the node's files and record the loss in the cluster state."""
     for digest in node.blobs.digests():
-        node.blobs.location(digest).unlink()
+        node.blobs.path_for_digest(digest).unlink()
         node.site.cluster.must(ReleaseHolder(digest, node.name))
 
 
@@ -66,7 +66,7 @@ def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., 
         near = made.node("near", object_store=bucket())
         assert (await near.fetch(digest)).read_bytes() == data
         assert near.services.files.gate.sent_bytes == gate.services.files.gate.sent_bytes == 0
-        near.blobs.location(digest).unlink()
+        near.blobs.path_for_digest(digest).unlink()
         far = made.node("far")
         assert (await far.fetch(digest)).read_bytes() == data
         assert gate.services.files.gate.sent_bytes + near.services.files.gate.sent_bytes == len(data)
@@ -158,7 +158,7 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
         store = bucket()
         gate = made.node("gate", object_store=store)
         kept, missing = (gate.make(bytes([n]) * 100) for n in range(2))
-        await store.put(kept, gate.blobs.location(kept))
+        await store.put(kept, gate.blobs.path_for_digest(kept))
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 86400000}')
         made.cluster.must(AddHolder(missing, store.name), AddHolder(kept, store.name))
         async with looked_after(gate):
@@ -185,7 +185,7 @@ def test_node_with_stale_state_deletes_no_registered_object(
         gate = made.node("gate", object_store=store)
         known, unnamed = gate.make(b"known"), gate.blobs.add(b"unnamed")
         for digest in (known, unnamed):
-            await store.put(digest, gate.blobs.location(digest))
+            await store.put(digest, gate.blobs.path_for_digest(digest))
         made.cluster.must(AddHolder(known, store.name))
         gate.context.replica = Behind(made.cluster, "gate", RULES)
         async with looked_after(gate):
@@ -223,7 +223,7 @@ def test_unusable_bucket_is_reported_and_retried_after_a_delay(
         digest = gate.make(b"x", "model")
         async with looked_after(gate):
             await eventually(lambda: "store:nowhere" in gate.storage.status().last_error)
-            await eventually(lambda: gate.transfers.backoff.wait_s("store:nowhere") > 0)
+            await eventually(lambda: gate.transfers.backoff.remaining_backoff_s("store:nowhere") > 0)
         assert made.row(digest).holders == ("gate",)
 
     run(go)

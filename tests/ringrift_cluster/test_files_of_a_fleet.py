@@ -84,7 +84,7 @@ def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -
             await eventually(lambda: source.services.files.gate.refused)
             assert not fetching.done()
         assert (await fetching).read_bytes() == b"a model"
-        assert other.transfers.backoff.wait_s("source") == 0.0
+        assert other.transfers.backoff.remaining_backoff_s("source") == 0.0
 
     run(tmp_path, go)
 
@@ -173,7 +173,7 @@ def test_interrupted_upload_resumes(tmp_path: Path) -> None:
         async with looked_after(hidden):
             await eventually(lambda: "s" in made.row(digest).holders)
         assert seen[0].startswith("bytes 300000-")
-        assert storage.blobs.location(digest).read_bytes() == data
+        assert storage.blobs.path_for_digest(digest).read_bytes() == data
 
     run(tmp_path, go)
 
@@ -259,12 +259,12 @@ def test_eviction_is_lru_and_keeps_the_last_copy(tmp_path: Path) -> None:
         for data in (old, older, pinned):
             keeper.make(data)
         for age, data in ((10, pinned), (8, only), (5, older), (1, old)):
-            path = small.blobs.location(digests[data[:1]])
+            path = small.blobs.path_for_digest(digests[data[:1]])
             os.utime(path, (path.stat().st_atime, path.stat().st_mtime - age))
         await asyncio.to_thread(small.blobs.used_bytes)
         # Disable replication so that the only copy is not duplicated before the eviction.
         made.rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
-        with small.blobs.pinned([digests[pinned[:1]]]):
+        with small.blobs.pin_files([digests[pinned[:1]]]):
             async with looked_after(small):
                 await eventually(lambda: small.storage.status().evicted == 2)
         assert small.blobs.digests() == {digests[only[:1]], digests[pinned[:1]]}
@@ -371,12 +371,12 @@ def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> 
         data = os.urandom(50_000)
         digest = one.make(data)
         other.make(data)
-        spoil(one.blobs.location(digest))
+        spoil(one.blobs.path_for_digest(digest))
         async with looked_after(one):
             await eventually(lambda: one.storage.status().quarantined == 1)
-            await eventually(lambda: (one.blobs.path(digest) or other.blobs.location("0" * 64)).exists())
+            await eventually(lambda: (one.blobs.path(digest) or other.blobs.path_for_digest("0" * 64)).exists())
             await eventually(lambda: made.row(digest).holders == ("one", "other"))
-        assert one.blobs.location(digest).read_bytes() == data
+        assert one.blobs.path_for_digest(digest).read_bytes() == data
         assert len(list((tmp_path / "one" / "quarantine").iterdir())) == 1
 
     run(tmp_path, go)
@@ -387,7 +387,7 @@ def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
         made.rules('{"scrub_ms": 20}')
         one = made.node("one")
         digest = one.make(os.urandom(50_000))
-        spoil(one.blobs.location(digest))
+        spoil(one.blobs.path_for_digest(digest))
         async with looked_after(one):
             await eventually(lambda: made.row(digest).holders == ())
         assert one.blobs.path(digest) is None
@@ -403,7 +403,7 @@ def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
         data = os.urandom(50_000)
         digest = liar.make(data)
         honest.make(data)
-        spoil(liar.blobs.location(digest))
+        spoil(liar.blobs.path_for_digest(digest))
         monkeypatch.setattr(reader.transfers, "_order_holders", lambda digest, holders: sorted(holders, reverse=True))
         async with looked_after(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
@@ -435,7 +435,7 @@ def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> No
         async with looked_after(one, two), AsyncClient(f"{made.url}/two") as client:
             assert await client.download(digest, target) == len(data)
             assert target.read_bytes() == data
-            two.blobs.location(digest).write_bytes(data[::-1])
+            two.blobs.path_for_digest(digest).write_bytes(data[::-1])
             with pytest.raises(Refused) as refused:
                 await client.download(digest, tmp_path / "broken.pt")
             assert refused.value.code == "digest_mismatch"
@@ -454,7 +454,7 @@ def test_directory_is_reconciled_with_the_cluster_state(tmp_path: Path) -> None:
         made.rules(RULES % 60_000)
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
         missing, unnamed, stray = one.make(b"missing"), one.make(b"unnamed"), made.node("two").make(b"stray")
-        one.blobs.location(missing).unlink()
+        one.blobs.path_for_digest(missing).unlink()
         made.cluster.must(ForgetArtifact(unnamed))
         one.blobs.add(b"stray")
         async with looked_after(one):

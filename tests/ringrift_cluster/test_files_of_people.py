@@ -13,10 +13,10 @@ import pytest
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from ringrift_cluster.cli.commands.work import _read_items
-from ringrift_cluster.cli.commands.workload.group import _template
-from ringrift_cluster.cli.core.context import read_text
+from ringrift_cluster.cli.commands.workload.group import _load_job_template
+from ringrift_cluster.cli.core.context import read_text_argument
 from ringrift_cluster.config.members import SettingsError, read_secret
-from ringrift_cluster.config.node_settings import load
+from ringrift_cluster.config.node_settings import load_node_settings
 from ringrift_cluster.security.secret_text import clean_secret
 from tests.support.messages import mentions
 
@@ -50,12 +50,12 @@ def _token(path: Path) -> str:
 
 
 KINDS: dict[str, tuple[str, Callable[[Path], Any]]] = {
-    "settings of a node": ((DEPLOY / "node.example.toml").read_text(), lambda path: load({}, path)),
+    "settings of a node": ((DEPLOY / "node.example.toml").read_text(), lambda path: load_node_settings({}, path)),
     "a template": (
         (DEPLOY / "templates" / "train.json").read_text(),
-        lambda path: _template(f"@{path}", None),  # type: ignore[arg-type]
+        lambda path: _load_job_template(f"@{path}", None),  # type: ignore[arg-type]
     ),
-    "the value of a setting": ('{"slots": 2}\n', lambda path: msgspec.json.decode(read_text(f"@{path}"))),
+    "the value of a setting": ('{"slots": 2}\n', lambda path: msgspec.json.decode(read_text_argument(f"@{path}"))),
     "items": (ITEMS, lambda path: _read_items(f"@{path}")),
     "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _read_items(f"@{path}")),
     "a token": (f"{SECRET}\n", _token),

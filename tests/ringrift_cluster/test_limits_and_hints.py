@@ -40,7 +40,9 @@ def test_the_optimizer_usage_names_its_own_module(capsys: pytest.CaptureFixture[
 def test_a_long_query_is_refused_with_the_query_limit():
     call = Mock(caller=Mock(scope=forward.Scope.ADMIN))
     with pytest.raises(Problem, match=rf"query.* {forward.MAX_QUERY_CHARS} "):
-        forward.check_allowed(call, forward.ForwardedRequest("GET", "/status", "x" * (forward.MAX_QUERY_CHARS + 1)))
+        forward.check_forwarding_allowed(
+            call, forward.ForwardedRequest("GET", "/status", "x" * (forward.MAX_QUERY_CHARS + 1))
+        )
 
 
 @pytest.mark.parametrize("tiers", [f"D{'1' * 5000}-D3", f"D1-D{'1' * 5000}"], ids=["lower", "upper"])

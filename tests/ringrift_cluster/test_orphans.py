@@ -14,10 +14,10 @@ from click.testing import CliRunner
 
 from executors.agent.artifacts import bucket_audit
 from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.api.routes import orphans as routes
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.orphan_survey import merge, registrations
+from ringrift_cluster.cli.commands.orphan_survey import build_registration_commands, merge_orphan_copies
 from ringrift_cluster.client import Client, Refused
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from statemachine.commands.artifacts import AddGames, AddHolder, ForgetArtifact, RegisterArtifact
@@ -210,12 +210,12 @@ def test_files_without_metadata_are_registered_as_the_operator_describes_them(tm
 
 
 def test_outdated_metadata_of_an_offline_node_does_not_decide_the_champion() -> None:
-    def copy(digest: str, status: ModelStatus, promoted_at_ms: int) -> Orphan:
+    def copy(digest: str, status: ModelStatus, promoted_at_ms: int) -> OrphanedCopy:
         model = Model(digest, CONFIG, 1, status, 1, 1, promoted_at_ms=promoted_at_ms)
-        return Orphan(digest, 1, 1, ArtifactMetadata("old", Artifact(digest, 1, "model", CONFIG, 1, 1), model))
+        return OrphanedCopy(digest, 1, 1, ArtifactMetadata("old", Artifact(digest, 1, "model", CONFIG, 1, 1), model))
 
-    latest = merge({"a": copy("2", ModelStatus.CANDIDATE, 0), "b": copy("2", ModelStatus.CHAMPION, 20)})
-    commands = registrations([latest, merge({"a": copy("1", ModelStatus.CHAMPION, 10)})])
+    latest = merge_orphan_copies({"a": copy("2", ModelStatus.CANDIDATE, 0), "b": copy("2", ModelStatus.CHAMPION, 20)})
+    commands = build_registration_commands([latest, merge_orphan_copies({"a": copy("1", ModelStatus.CHAMPION, 10)})])
     assert [(c.status, c.holders) for c in commands] == [("champion", ("a", "b")), ("former", ("a",))]
 
 
@@ -264,7 +264,7 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         first, second, games = await first_cluster(nodes, bucket)
         blobs = nodes.nodes["s"].blobs
         without_metadata = blobs.add(b"PK\x03\x04 of an earlier release")
-        await S3ObjectStore(bucket, "old").put(without_metadata, blobs.location(without_metadata))
+        await S3ObjectStore(bucket, "old").put(without_metadata, blobs.path_for_digest(without_metadata))
         blobs.sweep(blobs.digests(), 0.0)
         node = join(nodes, "restored", bucket=bucket)
         nodes.cluster.must(RegisterArtifact(first, 5, "model", CONFIG, bucket.name))
@@ -306,7 +306,7 @@ def test_objects_of_an_earlier_release_inherit_the_owner_of_the_bucket(bucket: B
         node, store = join(nodes, "old", bucket=bucket), S3ObjectStore(bucket, "old")
         model, garbage = node.make(b"model", "model"), node.blobs.add(b"garbage")
         for digest in (model, garbage):
-            await store.put(digest, node.blobs.location(digest))
+            await store.put(digest, node.blobs.path_for_digest(digest))
         nodes.cluster.must(AddHolder(model, bucket.name))
         await store.put_metadata(ArtifactMetadata("old", Artifact("f" * 64, 1, "failed upload", "", 1, 1)))
         await audit(node)

@@ -166,7 +166,7 @@ class Cluster:
         self.disturb()
         self.network.slowness = slowness
 
-    def hand_over(self, target: str | None) -> None:
+    def switch_to_receiver(self, target: str | None) -> None:
         leader = self.leader()
         if leader is not None and leader.name != target:
             self.disturb()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ringrift_cluster.raft.errors import DiskFailed
-from ringrift_cluster.raft.log import CONFIGURATION, Batch, StoredLog
+from ringrift_cluster.raft.log import CONFIGURATION, JournalWriteBatch, StoredLog
 from ringrift_cluster.raft.messages import LogEntry
 from tests.simulation.world import Broken
 
@@ -34,7 +34,7 @@ class Disk:
     def load(self) -> StoredLog:
         return StoredLog(dict(self.facts), [self.entries[i] for i in sorted(self.entries)])
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: JournalWriteBatch) -> None:
         if self.full:
             raise DiskFailed(f"{self.owner}: no space left on the device")
         self._check(batch.facts)
@@ -47,9 +47,9 @@ class Disk:
             self.base = base
         if batch.truncate_from is not None:
             self.entries = {i: e for i, e in self.entries.items() if i < batch.truncate_from}
-        if batch.drop_before is not None:
-            self.entries = {i: e for i, e in self.entries.items() if i >= batch.drop_before}
-            self.base = max(self.base, batch.drop_before - 1)
+        if batch.drop_entries_before is not None:
+            self.entries = {i: e for i, e in self.entries.items() if i >= batch.drop_entries_before}
+            self.base = max(self.base, batch.drop_entries_before - 1)
         for entry in batch.entries:
             self.entries[entry[1]] = entry
         self.facts.update(batch.facts)

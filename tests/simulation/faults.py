@@ -260,7 +260,7 @@ class Faults:
 
     def _transfer(self) -> None:
         self._tell("transfer")
-        self._cluster.hand_over(None)
+        self._cluster.switch_to_receiver(None)
 
     def _snapshot(self) -> None:
         voter = self._some()

@@ -135,10 +135,10 @@ class Membership:
             then()
             return
         if leader is not None and leader.name == name:
-            self._cluster.hand_over(None)
+            self._cluster.switch_to_receiver(None)
         if leader is not None and leader.name != name:
             done = self._answer(lambda: self._remove(name, request, rounds - 1, then), then)
-            self._call(leader, lambda node: membership_change.remove(node, name, request, done), done)
+            self._call(leader, lambda node: membership_change.remove_voter(node, name, request, done), done)
         else:
             self._cluster.world.after(0.5, lambda: self._remove(name, request, rounds - 1, then))
 
@@ -147,7 +147,7 @@ class Membership:
         self.orders += 1
         request = f"change-{self.orders}"
         self._cluster.world.log(f"{leader.name} is told to remove voter {name}")
-        leader.call(lambda node: membership_change.remove(node, name, request, lambda outcome: None))
+        leader.call(lambda node: membership_change.remove_voter(node, name, request, lambda outcome: None))
 
     def _call(self, leader: VoterMachine, order: Callable[[Voter], None], done: Callable[[Outcome], None]) -> None:
         """Send a request to the leader. `done` is called even if the leader crashes first."""

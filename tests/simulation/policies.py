@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from ringrift_cluster.controllers.manager import Controllers
+from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import Command
 from tests.simulation.loop import Clock
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 LOOK_S = 1.0
 
 
-class Policies(Controllers):
+class Policies(ControllerManager):
     """Controllers that verify their node's leadership for each command."""
 
     def __init__(

@@ -21,13 +21,13 @@ from ringrift_cluster.raft.membership import WELCOME, Membership
 from ringrift_cluster.raft.messages import (
     AppendEntries,
     AppendReply,
+    HandshakeResponse,
     Hello,
     Message,
     OfferSnapshot,
     TimeoutNow,
-    Welcome,
 )
-from ringrift_cluster.raft.proposals import Proposals
+from ringrift_cluster.raft.proposals import ProposalQueue
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj
 from ringrift_cluster.raft.snapshots import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
@@ -66,7 +66,7 @@ def without(names: Sequence[str]) -> Iterator[None]:
 
 def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
     """Pass every append unchanged to pysyncobj, which truncates the log after the append's previous entry."""
-    if not guard.from_leader(voter, peer, append.term):
+    if not guard.accept_leader(voter, peer, append.term):
         return
     voter.journal.committed = 0
     message = {
@@ -77,7 +77,7 @@ def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
         "prevLogIdx": append.prev_index,
         "prevLogTerm": append.prev_term,
     }
-    guard.deliver(voter, peer, message)
+    guard.deliver_to_pysyncobj(voter, peer, message)
 
 
 # G2
@@ -107,10 +107,10 @@ _on_append = guard.on_append
 
 def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
     """Reject an append with the index just before the mismatched entry."""
-    if append.term >= voter.raft.term and not guard.has(voter, append.prev_index, append.prev_term):
-        if guard.from_leader(voter, peer, append.term):
-            guard.heartbeat(voter, peer, append.term, voter.raft.commit)
-            guard.reply(voter, peer, min(append.prev_index, voter.journal.last_index + 1), success=False)
+    if append.term >= voter.raft.term and not guard.log_contains_entry(voter, append.prev_index, append.prev_term):
+        if guard.accept_leader(voter, peer, append.term):
+            guard.deliver_heartbeat(voter, peer, append.term, voter.raft.commit)
+            guard.send_append_reply(voter, peer, min(append.prev_index, voter.journal.last_index + 1), success=False)
         return
     _on_append(voter, peer, append)
 
@@ -122,7 +122,9 @@ def _go_where_told(voter: Voter, peer: str, reply: AppendReply) -> None:
         _take_reply(voter, peer, reply)
         return
     target = max(reply.next_index, 2)
-    guard.deliver(voter, peer, {"type": "next_node_idx", "next_node_idx": target, "reset": True, "success": False})
+    guard.deliver_to_pysyncobj(
+        voter, peer, {"type": "next_node_idx", "next_node_idx": target, "reset": True, "success": False}
+    )
 
 
 # G5
@@ -133,7 +135,7 @@ _on_offer = guard.on_offer
 def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     """Advance the commit index to an offered snapshot before it is installed, regardless of the local entries."""
     if offer.term >= voter.raft.term:
-        guard.heartbeat(voter, peer, offer.term, min(offer.index, voter.journal.last_index))
+        guard.deliver_heartbeat(voter, peer, offer.term, min(offer.index, voter.journal.last_index))
     _on_offer(voter, peer, offer)
 
 
@@ -148,13 +150,13 @@ def _install_always(voter: Voter, file: SnapshotFile, head: Header, machine: Sta
     voter.membership.learn_cluster_id(head.cluster_id)
     voter.replace_state(machine)
     if voter.raft.leader_id is not None and voter.raft.leader_id != voter.node_id:
-        guard.reply(voter, voter.raft.leader_id, file.index + 1, success=True)
+        guard.send_append_reply(voter, voter.raft.leader_id, file.index + 1, success=True)
 
 
 def _offer_always(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
-    if guard.from_leader(voter, peer, offer.term):
-        guard.heartbeat(voter, peer, offer.term, voter.raft.commit)
-        voter.fetch.want(peer, offer, voter.clock())
+    if guard.accept_leader(voter, peer, offer.term):
+        guard.deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
+        voter.fetch.start_download(peer, offer, voter.clock())
 
 
 # G7
@@ -187,12 +189,12 @@ def _tick_whenever(self: VoterSyncObj, *, election: bool) -> None:
 # G13
 
 
-def _never_mind(self: Proposals, peer: str) -> None:
+def _never_mind(self: ProposalQueue, peer: str) -> None:
     """Never complete proposals that were forwarded over a broken connection."""
     self._forwarded = {n: (leader, p) for n, (leader, p) in self._forwarded.items() if leader != peer}
 
 
-def _no_deadline(self: Proposals, now: float) -> None:
+def _no_deadline(self: ProposalQueue, now: float) -> None:
     """Never time out a proposal."""
 
 
@@ -204,7 +206,7 @@ def _believe_the_name(self: Membership, own: VoterInfo | None) -> bool:
     return own is not None
 
 
-def _welcome_the_name(self: Membership, hello: Hello) -> Welcome:
+def _welcome_the_name(self: Membership, hello: Hello) -> HandshakeResponse:
     known = self.configuration.of(hello.node_id) is not None
     return WELCOME if known else _judge(self, hello)
 
@@ -234,7 +236,7 @@ def _open_with_what_is_applied(
 ) -> None:
     """Ignore an unapplied voter list in the log after a restart."""
     _opened(self, node_id, bootstrap, journal, log_id, base)
-    self._configurations.truncated(journal.getRaftCommitIndex() + 1)
+    self._configurations.discard_from_index(journal.getRaftCommitIndex() + 1)
 
 
 # G15
@@ -277,7 +279,7 @@ SWITCHES: dict[str, Switch] = {
     "G9-late": Switch("the library goes by a later time", [(VoterSyncObj, "tick", _tick_whenever)], held_up_s=0.05),
     "G13": Switch(
         "callbacks may never come",
-        [(Proposals, "peer_lost", _never_mind), (Proposals, "expire", _no_deadline)],
+        [(ProposalQueue, "peer_lost", _never_mind), (ProposalQueue, "expire", _no_deadline)],
     ),
     "G14": Switch(
         "a voter is its name, not its log",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from ringrift_cluster.raft.event_loop import Call, complete
+from ringrift_cluster.raft.event_loop import Call, resolve_futures
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.voter import Voter
 from statemachine.replica import Halted, ReplicaStatus
@@ -31,7 +31,7 @@ class VirtualThread:
         self._machine.call(lambda node: call())
 
     def answer(self, future: asyncio.Future[Any], value: object) -> None:
-        future.get_loop().call_soon(complete, [(future, value)])
+        future.get_loop().call_soon(resolve_futures, [(future, value)])
 
     def status(self) -> ReplicaStatus:
         return self.voter.status

@@ -11,10 +11,10 @@ from typing import cast
 
 import httpx
 
-from ringrift_cluster.controllers.manager import Controllers
-from ringrift_cluster.raft.errors import DiskFailed, DiskLost, Removed
+from ringrift_cluster.controllers.manager import ControllerManager
+from ringrift_cluster.raft.errors import DiskFailed, RaftLogLost, VoterRemoved
 from ringrift_cluster.raft.event_loop import ConsensusThread
-from ringrift_cluster.raft.messages import Hello, Message, Raft, Welcome
+from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, Raft
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.pysyncobj_adapter import environment
 from ringrift_cluster.raft.snapshots import SnapshotDir
@@ -52,7 +52,7 @@ class Life:
     node: Voter
     loop: VirtualLoop
     server: VoterHttp
-    controllers: Controllers
+    controllers: ControllerManager
 
 
 class VoterMachine:
@@ -158,7 +158,7 @@ class VoterMachine:
             )
         try:
             self.node.begin()
-        except Removed:
+        except VoterRemoved:
             # The voter crashed after learning of its removal but before leaving.
             self._leave()
             return
@@ -195,12 +195,12 @@ class VoterMachine:
         """Return whether an entry is on the disk or was on the lost disk. A lost log never votes again."""
         return self.disk.holds(index, term) or (self.lost is not None and self.lost.holds(index, term))
 
-    def welcomed(self, hello: Hello, answer: Welcome) -> bool:
+    def welcomed(self, hello: Hello, answer: HandshakeResponse) -> bool:
         """Process a peer's handshake response and return whether the connection can proceed."""
         assert self.node is not None
         try:
             self.node.membership.answered(hello, answer)
-        except DiskLost as error:
+        except RaftLogLost as error:
             self._end()
             self.on_end(str(error))
         return not answer.reason
@@ -328,13 +328,13 @@ class VoterMachine:
         dirty = self.node.dirty
         try:
             committed = self.node.append()
-        except Removed:
+        except VoterRemoved:
             self._leave()
             return
         if committed:
             # A leader may commit and apply acknowledged entries before its next write.
             self._watch(self)
-        if dirty or self.node.batch_waiting:
+        if dirty or self.node.has_pending_batch:
             self._busy = True
             self._world.after(self._world.between(*self.disk.fsync_s), lambda: self._synced(life, durable))
         else:
@@ -362,13 +362,13 @@ class VoterMachine:
         try:
             if not committed:
                 node.commit()
-        except Removed:
+        except VoterRemoved:
             self._leave()
             return
         for then in durable:
             then()
         self._watch(self)
-        job = node.take_task()
+        job = node.pop_background_task()
         if job is not None:
             life = self.life
             self._working = True
@@ -393,7 +393,7 @@ def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) 
     def same() -> bool:
         return a.alive and b.alive and (a.life, b.life) == lives and network.reachable(a.name, b.name)
 
-    state: dict[str, tuple[Hello, Welcome]] = {}
+    state: dict[str, tuple[Hello, HandshakeResponse]] = {}
 
     def greet() -> None:
         if not same() or a.node is None or b.node is None or network.connection(a.name, b.name):

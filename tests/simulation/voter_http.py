@@ -14,7 +14,7 @@ from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatColle
 from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, as_problem, problem_document
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine import replica as rp
 from statemachine.errors import Refused
 from statemachine.types import Beat
@@ -40,7 +40,7 @@ class VoterHttp:
         self._streams: dict[int, Pipe] = {}
         self._requests = 0
         self._replica = replica
-        self._feed = FeedApp(replica, each_s=MOMENT_S, moment_s=MOMENT_S, clock=clock)
+        self._feed = ReplicationApp(replica, each_s=MOMENT_S, moment_s=MOMENT_S, clock=clock)
         self.beats = HeartbeatCollector(replica, every_s=0.1, monotonic_s=clock)
 
     def serve(self, scope: dict[str, Any], body: bytes, reply: Callable[[Answer | None], None]) -> None:

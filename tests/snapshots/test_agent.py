@@ -11,8 +11,8 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
-from executors.agent.reconcile import plan
-from executors.agent.runner.restart_policy import NoRestart, restart_delay_s, with_restart_count
+from executors.agent.reconcile import plan_job_actions
+from executors.agent.runner.restart_policy import RestartDenied, restart_delay_s, with_restart_count
 from executors.drivers.ssh.address import parse_login
 from executors.process.shim import check_shebang
 from executors.storage.disk_errors import DiskError
@@ -30,14 +30,14 @@ def test_reasons_for_actions(snapshot: SnapshotAssertion) -> None:
     lines = [
         f"{case}: {action.reason}"
         for case, desired, actual, capacity, _ in test_reconcile.TABLE
-        for action in plan(desired, actual, test_reconcile.NOW, capacity)
+        for action in plan_job_actions(desired, actual, test_reconcile.NOW, capacity)
     ]
     assert "\n".join(lines) == snapshot
 
 
 def test_reasons_against_a_restart(snapshot: SnapshotAssertion) -> None:
     lines = [
-        f"{case}: {message_of(NoRestart, restart_delay_s, policy, failure, test_restart_policy.NOW, 0.0)}"
+        f"{case}: {message_of(RestartDenied, restart_delay_s, policy, failure, test_restart_policy.NOW, 0.0)}"
         for case, policy, failure, delay_s in test_restart_policy.TABLE
         if delay_s is None
     ]

@@ -15,7 +15,7 @@ from syrupy.assertion import SnapshotAssertion
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.problems import MEDIA_TYPE
-from ringrift_cluster.security.tls import Tls, TlsError, TlsFiles
+from ringrift_cluster.security.tls import NodeTlsContexts, TlsError, TlsFiles
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.replica import NEVER_MS
@@ -190,21 +190,21 @@ def test_client_errors(snapshot: SnapshotAssertion) -> None:
 def test_tls_file_errors(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
     authority = Authority(tmp_path / "pki")
     good, other = authority.issue("v1"), authority.issue("v2")
-    lines = [error_of(TlsError, Tls, replace(good, key=other.key))]
+    lines = [error_of(TlsError, NodeTlsContexts, replace(good, key=other.key))]
     saved, text = tmp_path / "saved.crt", good.ca.read_bytes()
     for content in (b"junk", text.decode().encode("utf-16"), text.replace(b"\n", b"\r")):
         saved.write_bytes(content)
-        lines.append(error_of(TlsError, Tls, TlsFiles(saved)))
-    tls = Tls(good)
+        lines.append(error_of(TlsError, NodeTlsContexts, TlsFiles(saved)))
+    tls = NodeTlsContexts(good)
     authority.revoke("v1")
     tls.refresh()
-    lines.append(tls.complaint)
+    lines.append(tls.warning_message)
     (authority.directory / "ca.crl").unlink()
     tls.refresh()
-    lines.append(tls.complaint)
+    lines.append(tls.warning_message)
     authority.revoke("v2")
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     authority.files("v1", authority.make("v3"))
     tls.refresh()
-    lines.append(tls.complaint)
+    lines.append(tls.warning_message)
     assert "\n".join(lines).replace(str(tmp_path), "TMP") == snapshot

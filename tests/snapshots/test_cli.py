@@ -17,8 +17,8 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, created_lines
-from ringrift_cluster.cli.commands.status import status_lines
+from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, format_created_cluster
+from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet import hosts_file, update_order
@@ -204,19 +204,19 @@ def test_fleet(shell: Shell, snapshot: SnapshotAssertion) -> None:
 
 
 def test_machines_left_out_of_an_update(snapshot: SnapshotAssertion) -> None:
-    assert update_order.plan(test_update.FLEET, leader="v1", skip=["f2"]).skipped == snapshot
+    assert update_order.plan_rolling_update(test_update.FLEET, leader="v1", skip=["f2"]).skipped == snapshot
 
 
 def test_incomplete_new_cluster(snapshot: SnapshotAssertion) -> None:
     created = CreatedCluster(
         "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install g=ADDRESS", ["b"], ["c"]
     )
-    assert "\n".join(created_lines(created)) == snapshot
+    assert "\n".join(format_created_cluster(created)) == snapshot
 
 
 def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
     status = replace(example_response(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
-    assert "\n".join(line for line in status_lines(status) if isinstance(line, str)) == snapshot
+    assert "\n".join(line for line in format_cluster_status(status) if isinstance(line, str)) == snapshot
 
 
 def test_bad_node_settings(snapshot: SnapshotAssertion) -> None:
@@ -239,7 +239,7 @@ def test_insecure_node_warnings(snapshot: SnapshotAssertion) -> None:
 def test_bad_hosts_files(snapshot: SnapshotAssertion) -> None:
     messages = []
     for text, _ in test_hosts_file.BAD_FILES:
-        with pytest.raises(hosts_file.BadHosts) as caught:
+        with pytest.raises(hosts_file.InvalidHostsFile) as caught:
             test_hosts_file.read(text)
         messages.append(str(caught.value))
     assert "\n".join(messages) == snapshot
@@ -251,6 +251,6 @@ def test_bad_project_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
     for change, _ in test_adoption.BAD_CHANGES:
         (checkout / manifest.FILE).write_text(test_adoption.FILE.replace(*change))
         with pytest.raises(manifest.BadProject) as caught:
-            manifest.game_config(manifest.find(checkout, "python"), "hex8_2p")
+            manifest.build_game_config(manifest.load_project(checkout, "python"), "hex8_2p")
         messages.append(str(caught.value).replace(str(tmp_path), "/tmp"))
     assert "\n".join(messages) == snapshot

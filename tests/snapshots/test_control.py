@@ -11,12 +11,12 @@ import pytest
 from msgspec.structs import replace
 from syrupy.assertion import SnapshotAssertion
 
-from ringrift_cluster.autoscaler.instances import ProviderInstance, obstacle
+from ringrift_cluster.autoscaler.instances import ProviderInstance, termination_blocked_reason
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_settings
-from ringrift_cluster.controllers.experiments.population_rules import varied_setting
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.late_work import late_work
+from ringrift_cluster.monitoring.late_work import late_work_alerts
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats
@@ -83,7 +83,10 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
         "stopping": given(*running, StopJob("w1.1", 1, "preempted")),
         "completed": given(*running, completed("w1")),
     }
-    reasons = {case: Reasons(cluster.state).explain_item(cluster.state.work["w1"]) for case, cluster in cases.items()}
+    reasons = {
+        case: SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
+        for case, cluster in cases.items()
+    }
     assert listing({case: why.sentence for case, why in reasons.items()}) == snapshot
 
 
@@ -97,7 +100,10 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
         "full": placed(node("a", slots=1), item("w0"), bound("w0", "a")),
         "starting": placed(node("a")),
     }
-    reasons = {case: Reasons(cluster.state).explain_node(cluster.state.peers["a"]) for case, cluster in cases.items()}
+    reasons = {
+        case: SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"])
+        for case, cluster in cases.items()
+    }
     assert listing({case: why.sentence for case, why in reasons.items()}) == snapshot
 
 
@@ -110,8 +116,8 @@ def test_alerts(snapshot: SnapshotAssertion) -> None:
     alerts = (
         *late(busy(*trainings)),
         *late(busy(item("w", config="hex8_3p", needs=Needs(labels=("x",)))), 9 * LATE_MS),
-        *late_work(given(template(), node("a"), WITHOUT_PROGRAM).state),
-        *trends.warnings(
+        *late_work_alerts(given(template(), node("a"), WITHOUT_PROGRAM).state),
+        *trends.trend_alerts(
             {"node/gpu-1/disk_free": shrinking, "node/gpu-1/memory_free": shrinking, "pending": falling(10, -4)},
             {"elo/hex8_2p": [905.0, 780.0], "elo_error/hex8_2p": [20.0, 20.0]},
         ),
@@ -146,7 +152,9 @@ def test_why_a_machine_is_not_terminated_yet(snapshot: SnapshotAssertion) -> Non
         "jobs": given(node("r"), item("w"), bound("w", "r")),
         "last copy": instances.holding(),
     }
-    assert listing({case: obstacle(cluster.state, "r") for case, cluster in cases.items()}) == snapshot
+    assert (
+        listing({case: termination_blocked_reason(cluster.state, "r") for case, cluster in cases.items()}) == snapshot
+    )
 
 
 async def test_autoscaler_reports(snapshot: SnapshotAssertion) -> None:
@@ -216,6 +224,6 @@ def test_invalid_ranges(snapshot: SnapshotAssertion) -> None:
     errors = []
     for text in INVALID_RANGES:
         with pytest.raises(ValueError, match="lr") as error:
-            varied_setting("lr", text)
+            parse_setting_range("lr", text)
         errors.append(str(error.value))
     assert "\n".join(errors) == snapshot

@@ -9,7 +9,7 @@ import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, RaftError
-from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumLog
+from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumOutageLogger
 from tests.ringrift_cluster.raft.test_configuration import Leading, hello
 from tests.ringrift_cluster.raft.test_corruption import CASES, content, make_samples
 from tests.support.memory_replica import MemoryReplica
@@ -71,5 +71,5 @@ def test_missing_leader(caplog: pytest.LogCaptureFixture, snapshot: SnapshotAsse
     for heard in (("c",), ("b", "c")):
         replica = MemoryReplica("c")
         replica.pretend(role="voter", leader_id=None, voters_heard=heard)
-        QuorumLog(0.0).poll(replica.status(), OUTAGE_LOG_DELAY_S + 1)
+        QuorumOutageLogger(0.0).poll(replica.status(), OUTAGE_LOG_DELAY_S + 1)
     assert "\n".join(caplog.messages) == snapshot

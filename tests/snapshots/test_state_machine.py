@@ -7,7 +7,7 @@ import io
 import pytest
 
 from statemachine import snapshot_format
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, ReleaseHolder
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
@@ -112,7 +112,7 @@ def test_refusals(snapshot) -> None:
 def test_alerts(snapshot) -> None:
     lines = []
     for case, steps in ALERTS.items():
-        (alert,) = alarms(given(*steps).state)
+        (alert,) = active_alarms(given(*steps).state)
         lines.append(f"{case} [{alert.kind}]: {alert.sentence}")
     assert "\n".join(lines) == snapshot
 

@@ -14,10 +14,10 @@ from syrupy.assertion import SnapshotAssertion
 from executors.engines import positions
 from executors.game_records import counting
 from executors.jobs import secrets_file, templates
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB
 from executors.machine.owner_hours import OwnerHours
-from executors.results.outcome import Failure, judge
+from executors.results.outcome import Failure, classify_job_outcome
 from executors.text import files as text_files
 from executors.text import numbers
 from executors.workloads.contract import WorkloadError
@@ -43,8 +43,8 @@ def errors(read: Callable[[str], object], texts: Iterable[str], error_type: type
     [
         pytest.param(text_files.parse_json, INVALID_JSON, id="json"),
         pytest.param(text_files.parse_toml, INVALID_TOML, id="toml"),
-        pytest.param(lambda text: text_files.decode(text.encode("cp1252")), ["größe"], id="encoding"),
-        pytest.param(numbers.value, ["12,345", "1.234.567", "85 %", "nan", "3m"], id="number"),
+        pytest.param(lambda text: text_files.decode_text(text.encode("cp1252")), ["größe"], id="encoding"),
+        pytest.param(numbers.parse_finite_number, ["12,345", "1.234.567", "85 %", "nan", "3m"], id="number"),
         pytest.param(OwnerHours, INVALID_HOURS, id="hours"),
         pytest.param(secrets_file.parse, ["KEY: x", "RINGRIFT_AUTH_TOKEN=x", "KEY=\0"], id="secrets"),
     ],
@@ -63,7 +63,7 @@ def test_uncountable_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
     path = tmp_path / "summary.json"
     path.write_text('{"a": {"wins": 1}, "b": {"wins": 2}}')
     rules = ["json:wins", "json:games", "npz:a", "rows:games", "words"]
-    assert errors(lambda rule: counting.count(path, rule), rules, counting.Uncountable) == snapshot
+    assert errors(lambda rule: counting.count_records(path, rule), rules, counting.RecordCountError) == snapshot
 
 
 def test_invalid_models(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, snapshot: SnapshotAssertion) -> None:
@@ -87,13 +87,15 @@ def test_invalid_models(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, snapsho
 
 def test_job_failures(snapshot: SnapshotAssertion) -> None:
     verdicts = [
-        judge(ended, data, work(), STRICT, cause, stderr)
+        classify_job_outcome(ended, data, work(), STRICT, cause, stderr)
         for _, ended, data, cause, stderr, *_ in FAILURES
         if ended is None or ended.signal not in (7, 31)  # their names depend on the platform
     ]
     match = work(participant_a="a", participant_b="b")
     invalid = ({}, {"games": 0}, {"games": 5, "wins": 7}, {"wins": 46})
-    verdicts += [judge(code(0), json.dumps({"counts": counts}).encode(), match, PLAIN) for counts in invalid]
+    verdicts += [
+        classify_job_outcome(code(0), json.dumps({"counts": counts}).encode(), match, PLAIN) for counts in invalid
+    ]
     lines = set()
     for verdict in verdicts:
         assert isinstance(verdict, Failure)
@@ -103,10 +105,17 @@ def test_job_failures(snapshot: SnapshotAssertion) -> None:
 
 def test_reasons_to_refuse_work(snapshot: SnapshotAssertion) -> None:
     hours = OwnerHours("Mon-Fri 20:00-08:00")
-    reasons = [hours.refusal(at("Sat 09:00")), hours.refusal(at("Tue 07:46")), DiskFloor().shortage(5 * GIB, 500 * GIB)]
+    reasons = [
+        hours.refusal(at("Sat 09:00")),
+        hours.refusal(at("Tue 07:46")),
+        FreeSpaceThreshold().low_disk_message(5 * GIB, 500 * GIB),
+    ]
     assert "\n".join(reasons) == snapshot
 
 
 def test_game_results(snapshot: SnapshotAssertion) -> None:
     values = [(0.0, 1.0), (0.5, 0.5), (0.5, 0.5, 0.0)]
-    assert "\n".join(positions.result(positions.Position(board=(".",), value=value)) for value in values) == snapshot
+    assert (
+        "\n".join(positions.describe_game_result(positions.Position(board=(".",), value=value)) for value in values)
+        == snapshot
+    )

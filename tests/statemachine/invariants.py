@@ -160,7 +160,7 @@ def _check_models(state: State) -> None:
 def _check_deadlines(state: State, table: str) -> None:
     queued = state.index.queued[table]
     for key in state.tables[table]:
-        effective = state.due_ms(table, key)
+        effective = state.row_deadline_ms(table, key)
         assert not effective or 0 < queued.get(key, 0) <= effective, "a row would get its turn too late"
     heap = set(state.index.deadlines)
     assert all((due, table, key) in heap for key, due in queued.items()), "a row is in no queue"
@@ -200,7 +200,7 @@ def check_indexes(state: State) -> None:
     assert {s: n for s, n in index.peers_by_status.items() if n} == Counter(p.status for p in state.peers.values())
     live = [j for j in state.jobs.values() if j.actual in LIVE_JOB]
     assert index.live_by_type() == Counter(j.work_type for j in live)
-    assert index.live_total == len(live)
+    assert index.total_live_jobs == len(live)
     assert Counter({(t, c): g.live for t, c, g in index.groups()}) == Counter((j.work_type, j.config) for j in live)
     open_work = [w for w in state.work.values() if w.status in OPEN_WORK]
     assert index.readers == Counter(digest for w in open_work for digest in w.reads)

@@ -18,7 +18,7 @@ from statemachine.commands import (
     command_problem,
     decode_command,
     encode_command,
-    level_of,
+    required_feature_level,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.gauntlets import StartGauntlet
@@ -28,7 +28,7 @@ from statemachine.entries import ENTRY_FORMAT, decode_entry, encode_entry
 from statemachine.errors import Code
 from statemachine.machine import HANDLERS
 from statemachine.settings import codec as settings_codec
-from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_name
+from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_valid_id
 from tests.support.state_machine import Cluster, claimed, digest_of, given, item, node
 
 
@@ -46,8 +46,8 @@ def test_a_command_survives_its_wire_form():
 
 def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch):
     monkeypatch.setitem(FEATURE_LEVELS, type(item("w1")), 7)
-    assert level_of(Signed("ops", Once("r1", 10, item("w1")))) == level_of(item("w1")) == 7
-    assert level_of(Once("r1", 10, claimed("c1"))) == 1
+    assert required_feature_level(Signed("ops", Once("r1", 10, item("w1")))) == required_feature_level(item("w1")) == 7
+    assert required_feature_level(Once("r1", 10, claimed("c1"))) == 1
 
 
 def test_every_command_has_exactly_one_transition():
@@ -84,7 +84,7 @@ def test_the_fast_check_and_the_pattern_agree_on_names():
     characters = [*map(chr, range(256)), "\u0661", "\u212a", "\u2028", "\U0001f600"]
     names = [form.format(character) for form, character in product(("{}", "{}a", "a{}", "a{}a"), characters)]
     names += map("".join, product("aZ0.-\n é", repeat=3))
-    assert [name for name in names if is_name(name) != bool(re.search(NAME, name))] == []
+    assert [name for name in names if is_valid_id(name) != bool(re.search(NAME, name))] == []
 
 
 def test_the_jobs_and_matches_of_the_longest_work_id_can_still_be_named():

@@ -17,7 +17,13 @@ from msgspec import Meta, Struct
 from statemachine.commands import Once, Signed
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.errors import Code, Halt
-from statemachine.feature_levels import Since, as_known_at, later_field, level_of, type_at
+from statemachine.feature_levels import (
+    SinceLevel,
+    as_known_at,
+    first_unsupported_field,
+    minimum_feature_level,
+    struct_type_at_level,
+)
 from statemachine.machine import StateMachine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.codec import GROUPS, KEYED
@@ -46,14 +52,14 @@ class Old(Struct, frozen=True, forbid_unknown_fields=True):
 
 class Part(Struct, frozen=True, forbid_unknown_fields=True):
     size: Natural = 0
-    colour: Annotated[Short, Since(LATER)] = "red"
+    colour: Annotated[Short, SinceLevel(LATER)] = "red"
 
 
 class Now(Struct, frozen=True, forbid_unknown_fields=True):
     """The same group in the later release."""
 
     part: Part
-    limit: Annotated[int, Meta(ge=1, le=9), Since(LATER)] = 5
+    limit: Annotated[int, Meta(ge=1, le=9), SinceLevel(LATER)] = 5
     enabled: bool = True
     perhaps: Part | None = None
     either: Annotated[int, Meta(ge=0)] | None = None
@@ -158,7 +164,7 @@ def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
     with release(extra=Part):
         cluster = given()
         assert "extra" not in cluster.refuses(changed("{}", "extra/x"), Code.INVALID).replace("'extra/x'", "")
-        assert settings_codec.level_needed("extra/x", Part()) == LATER
+        assert settings_codec.required_feature_level("extra/x", Part()) == LATER
         assert cluster.do(RaiseFeatureLevel(LATER), changed("{}", "extra/x")) == {"version": 1}
 
 
@@ -189,7 +195,7 @@ def test_a_snapshot_with_a_setting_that_a_release_does_not_know_says_so():
 
 def test_an_encoded_setting_needs_only_the_level_of_its_values():
     usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Needs(gpus=1))
-    assert level_of(usual) == 1
+    assert minimum_feature_level(usual) == 1
     with older():
         assert given().do(changed(settings_codec.encode(usual)))
     for later in (
@@ -199,20 +205,20 @@ def test_an_encoded_setting_needs_only_the_level_of_its_values():
         Now(Part(), named={"a": Part(2, "blue")}),
         Now(Part(), perhaps=Part(colour="")),
     ):
-        assert level_of(later) == LATER
+        assert minimum_feature_level(later) == LATER
         assert msgspec.json.decode(settings_codec.encode(later), type=Now) == later
         with older():
             given().refuses(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
 
 
 def test_a_shape_without_later_fields_is_the_same_at_every_level():
-    assert type_at(Old, 1) is Old
-    assert type_at(Now, LATER) is Now
+    assert struct_type_at_level(Old, 1) is Old
+    assert struct_type_at_level(Now, LATER) is Now
     assert as_known_at(Now(Part()), LATER) == Now(Part())
-    assert level_of(Old(OldPart())) == 1
+    assert minimum_feature_level(Old(OldPart())) == 1
 
 
 def test_the_first_field_that_an_older_release_would_lose_is_named():
-    assert later_field(Now(Part()), 1) == ""
-    assert later_field(Now(Part(), limit=7), 1) == "limit"
-    assert later_field(Now(Part(colour="blue")), 1) == "part.colour"
+    assert first_unsupported_field(Now(Part()), 1) == ""
+    assert first_unsupported_field(Now(Part(), limit=7), 1) == "limit"
+    assert first_unsupported_field(Now(Part(colour="blue")), 1) == "part.colour"

@@ -7,10 +7,10 @@ import pytest
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.work import CancelWork
-from statemachine.queries import assignments, dump, overview, pending
+from statemachine.queries import cluster_overview, dump_tables, node_job_assignments, pending_work_items
 from statemachine.types import Input
 from statemachine.work import availability
-from statemachine.work.window import window
+from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
     bound,
@@ -34,25 +34,28 @@ X = digest_of("x")
 def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
     cluster = given(template(), node("a"), node("b"), RegisterArtifact(X, 500, "model", CONFIG, "b"))
     cluster.do(item("w1", template="run", inputs=(Input("model", X),)), bound("w1", "a"))
-    (told,) = assignments(cluster.state, "a")
+    (told,) = node_job_assignments(cluster.state, "a")
     assert (told.job.job, told.work.work, told.lease_end_ms) == ("w1.1", "w1", 301_000)
     assert told.template is not None
     assert told.template.argv == ("true",)
     (model,) = told.inputs
     assert (model.name, model.digest, model.size_bytes, model.holders) == ("model", X, 500, (("b", "http://b:8770"),))
-    assert assignments(cluster.state, "b") == []
+    assert node_job_assignments(cluster.state, "b") == []
 
 
 def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
     cluster = given(node("a"), *(item(f"w{n}") for n in range(4)))
     cluster.do(bound("w0", "a"), bound("w1", "a"), bound("w2", "a"), claimed("c1", "a"))
     cluster.do(CancelWork("w0"), completed("w2"))
-    assert [(a.job.job, a.job.desired) for a in assignments(cluster.state, "a")] == [("w0.1", "stop"), ("w1.1", "run")]
+    assert [(a.job.job, a.job.desired) for a in node_job_assignments(cluster.state, "a")] == [
+        ("w0.1", "stop"),
+        ("w1.1", "run"),
+    ]
 
 
 def test_a_lease_ends_later_with_each_heartbeat():
     cluster = given(node("a"), item("w1"), bound("w1", "a")).after(10_000, beating=("a",))
-    assert assignments(cluster.state, "a")[0].lease_end_ms == 311_000
+    assert node_job_assignments(cluster.state, "a")[0].lease_end_ms == 311_000
 
 
 def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
@@ -62,7 +65,7 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
     holders = availability.reachable_holders(cluster.state, cluster.state.artifacts[X])
     assert [name for name, _ in holders] == ["a", "b", "s"]
     assert availability.reachable_holders(cluster.state, None) == ()
-    assert queries.resolve(cluster.state, "x", digest_of("unknown")).size_bytes == 0
+    assert queries.resolve_input(cluster.state, "x", digest_of("unknown")).size_bytes == 0
 
 
 # --- pages ------------------------------------------------------------------------------------------
@@ -72,7 +75,7 @@ def test_the_status_page_reads_counters():
     items = (*(item(f"w{n}") for n in range(5)), item("waits", "export"))
     cluster = given(node("a"), node("b"), *trained("m"), *items)
     cluster.do(bound("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3"))
-    view = overview(cluster.state)
+    view = cluster_overview(cluster.state)
     assert (view.peers_total, view.peers_by_status) == (2, {"alive": 2, "suspect": 0, "dead": 0})
     assert view.work_by_status["completed"] == 2
     assert view.work_by_type == {"selfplay": {"pending": 1, "claimed": 1, "running": 1}, "export": {"pending": 1}}
@@ -83,10 +86,10 @@ def test_the_status_page_reads_counters():
 
 def test_pending_items_are_listed_best_first_over_types_and_configs():
     cluster = given(item("a"), item("b", "export", priority=60), item("c", config="hex8_3p", priority=70), item("d"))
-    assert [w.work for w in pending(cluster.state)] == ["c", "b", "a", "d"]
-    assert [w.work for w in pending(cluster.state, limit=2)] == ["c", "b"]
-    assert [w.work for w in pending(cluster.state, "selfplay")] == ["c", "a", "d"]
-    assert pending(cluster.state, "training") == []
+    assert [w.work for w in pending_work_items(cluster.state)] == ["c", "b", "a", "d"]
+    assert [w.work for w in pending_work_items(cluster.state, limit=2)] == ["c", "b"]
+    assert [w.work for w in pending_work_items(cluster.state, "selfplay")] == ["c", "a", "d"]
+    assert pending_work_items(cluster.state, "training") == []
 
 
 def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
@@ -94,35 +97,35 @@ def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     for n in range(5):
         cluster.do(item(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
     names = {digest_of(f"s{n}"): n for n in range(5)}
-    assert [names[a.digest] for a in window(cluster.state, CONFIG, 25)] == [2, 3, 4]
-    assert [names[a.digest] for a in window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
-    assert window(cluster.state, "hex8_3p", 10) == []
-    assert window(cluster.state, CONFIG, 25, there=True) == [], "their holder is no node that is there"
+    assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 25)] == [2, 3, 4]
+    assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
+    assert select_training_window(cluster.state, "hex8_3p", 10) == []
+    assert select_training_window(cluster.state, CONFIG, 25, there=True) == [], "their holder is no node that is there"
     cluster.do(node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
-    assert [names[a.digest] for a in window(cluster.state, CONFIG, 15, there=True)] == [2, 4]
+    assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 15, there=True)] == [2, 4]
 
 
 def test_models_are_found_by_their_config():
     cluster = given(*trained("m"), *trained("n"), *trained("h", "hex8_3p"))
     state = cluster.state
-    assert queries.candidates(state, CONFIG) == [digest_of("m"), digest_of("n")]
+    assert queries.candidate_digests(state, CONFIG) == [digest_of("m"), digest_of("n")]
     assert list(queries.available_models(state, CONFIG)) == [], "nobody who is there has one"
     cluster.do(node("a"), AddHolder(digest_of("m"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("m")
     cluster.do(AddHolder(digest_of("n"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("n")
-    assert (list(queries.available_models(state, "none")), queries.champion(state, CONFIG)) == ([], "")
-    assert queries.candidates(state, "none") == []
+    assert (list(queries.available_models(state, "none")), queries.champion_digest(state, CONFIG)) == ([], "")
+    assert queries.candidate_digests(state, "none") == []
 
 
 def test_a_dump_is_plain_data_of_every_table_or_of_one():
     cluster = given(item("w1"))
-    everything = dump(cluster.state)
+    everything = dump_tables(cluster.state)
     assert list(everything) == list(cluster.state.tables)
     assert everything["work"]["w1"]["spec"]["work_type"] == "selfplay"
-    assert list(dump(cluster.state, "work")) == ["work"]
+    assert list(dump_tables(cluster.state, "work")) == ["work"]
     with pytest.raises(KeyError):
-        dump(cluster.state, "wrok")
+        dump_tables(cluster.state, "wrok")
 
 
 def test_the_templates_are_found_by_their_names() -> None:

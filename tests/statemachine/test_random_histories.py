@@ -552,13 +552,13 @@ class Histories(RuleBasedStateMachine):
     def every_question_has_an_answer(self) -> None:
         state = self.cluster.state
         for peer in state.peers:
-            told = queries.assignments(state, peer)
+            told = queries.node_job_assignments(state, peer)
             assert [a.job.job for a in told] == [j for j in state.index.live_jobs_of(peer) if not state.jobs[j].claim]
-        waiting = queries.pending(state, limit=len(state.work) + 1)
+        waiting = queries.pending_work_items(state, limit=len(state.work) + 1)
         assert [w.work for w in waiting] == sorted(
             (w.work for w in waiting), key=lambda name: (-state.work[name].spec.priority, state.work[name].seq)
         )
-        view = queries.overview(state)
+        view = queries.cluster_overview(state)
         assert view.work_by_status["pending"] == len(waiting)
         for config in CONFIGS:
             rows = rankings(config_results(state, config))

@@ -13,7 +13,7 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine import commands, schema, types
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import Since, type_at
+from statemachine.feature_levels import SinceLevel, struct_type_at_level
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
@@ -41,7 +41,7 @@ def test_a_field_of_a_released_command_row_or_setting_is_neither_new_nor_gone_no
 @pytest.mark.parametrize("table", schema.TABLES)
 def test_a_later_field_of_a_row_is_not_written_while_it_is_not_set(table):
     kind = schema.TABLES[table]
-    first = {field.name for field in msgspec.structs.fields(type_at(kind, 1))}
+    first = {field.name for field in msgspec.structs.fields(struct_type_at_level(kind, 1))}
     written = [
         field.name
         for field in msgspec.structs.fields(kind)
@@ -58,7 +58,7 @@ def test_a_release_of_a_level_reads_every_row_of_that_level_whole(level):
         machine.apply(*entry)
     for table, rows in machine.state.tables.items():
         assert not rows or schema.TABLE_LEVELS.get(table, 1) <= level
-        known = type_at(schema.TABLES[table], level)
+        known = struct_type_at_level(schema.TABLES[table], level)
         for row in rows.values():
             written = msgspec.msgpack.encode(row)
             read = msgspec.msgpack.decode(written, type=known)
@@ -74,7 +74,7 @@ class Tinted(CancelWork, frozen=True, tag="work.cancel"):
 
 
 class LaterSetting(settings_codec.Retention, frozen=True):
-    colour: Annotated[str, Since(SUPPORTED_FEATURE_LEVEL + 1)] = ""
+    colour: Annotated[str, SinceLevel(SUPPORTED_FEATURE_LEVEL + 1)] = ""
 
 
 class EagerSetting(settings_codec.Retention, frozen=True):
@@ -82,7 +82,7 @@ class EagerSetting(settings_codec.Retention, frozen=True):
 
 
 class LaterRow(Totals, frozen=True):
-    colour: Annotated[str | UnsetType, Since(SUPPORTED_FEATURE_LEVEL + 1)] = UNSET
+    colour: Annotated[str | UnsetType, SinceLevel(SUPPORTED_FEATURE_LEVEL + 1)] = UNSET
 
 
 class EagerRow(Totals, frozen=True):

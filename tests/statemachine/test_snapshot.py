@@ -68,9 +68,9 @@ def busy() -> Cluster:
 
 
 def file_of(machine: StateMachine) -> bytes:
-    frozen = snapshot_format.freeze(machine)
+    frozen = snapshot_format.freeze_state(machine)
     out = io.BytesIO()
-    checksum = snapshot_format.write(frozen, snapshot_format.header(frozen, "c-1", ("a", "b", "c")), out)
+    checksum = snapshot_format.write(frozen, snapshot_format.build_header(frozen, "c-1", ("a", "b", "c")), out)
     assert out.getvalue().endswith(checksum)
     return out.getvalue()
 
@@ -131,7 +131,7 @@ def test_a_restored_state_evolves_like_the_replayed_state():
 
 def test_a_frozen_view_does_not_move_with_its_machine():
     cluster = busy()
-    frozen = snapshot_format.freeze(cluster.machine)
+    frozen = snapshot_format.freeze_state(cluster.machine)
     before = list(frozen.tables["work"])
     cluster.do(item("later"))
     assert list(frozen.tables["work"]) == before

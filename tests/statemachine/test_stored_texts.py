@@ -6,9 +6,9 @@ import hashlib
 from string import Formatter
 
 from statemachine import stored_texts
-from statemachine.stored_texts import StoredText
+from statemachine.stored_texts import VersionedMessage
 
-TEXTS = [text for text in vars(stored_texts).values() if isinstance(text, StoredText)]
+TEXTS = [text for text in vars(stored_texts).values() if isinstance(text, VersionedMessage)]
 
 
 def field_names(template: str) -> set[str]:

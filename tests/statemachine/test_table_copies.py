@@ -46,20 +46,20 @@ def test_a_view_is_unchanged_by_later_commands(turns: list[tuple[int, int]]):
     for before, meanwhile in turns:
         go_on(before)
         there = {name: list(rows.values()) for name, rows in machine.state.tables.items()}
-        frozen = snapshot_format.freeze(machine)
+        frozen = snapshot_format.freeze_state(machine)
         assert frozen.copies is machine.state.copies
         go_on(meanwhile)
         assert listed(frozen.tables) == there
         frozen.release()
-        machine.state.copies.catch_up()
+        machine.state.copies.apply_delayed_writes()
         check_copies(machine.state)
 
 
 def test_a_second_concurrent_view_shows_the_current_state():
     cluster = given(item("w1"))
-    first = snapshot_format.freeze(cluster.machine)
+    first = snapshot_format.freeze_state(cluster.machine)
     cluster.do(item("w2"))
-    second = snapshot_format.freeze(cluster.machine)
+    second = snapshot_format.freeze_state(cluster.machine)
     cluster.do(item("w3"))
     assert [len(view.tables["work"]) for view in (first, second)] == [1, 2]
     second.release()
@@ -80,7 +80,7 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
     retention = ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=1_000)))
     for held in (False, True):
         cluster = given(retention, item("w1"), item("w2"))
-        frozen = snapshot_format.freeze(cluster.machine)
+        frozen = snapshot_format.freeze_state(cluster.machine)
         if not held:
             frozen.release()
         assert again(cluster) == ["w2", "w1"]
@@ -92,13 +92,13 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
 def test_copies_catch_up_incrementally_after_a_long_read(monkeypatch):
     monkeypatch.setattr(state, "MAX_WRITES", 3)
     cluster = given(item("w0"))
-    frozen = snapshot_format.freeze(cluster.machine)
+    frozen = snapshot_format.freeze_state(cluster.machine)
     for n in range(1, 9):
         cluster.do(item(f"w{n}"))
     frozen.release()
     cluster.do(item("w9"))
     assert list(cluster.state.copies.tables["work"]) == ["w0", "w1", "w2", "w3"]
-    assert len(snapshot_format.freeze(cluster.machine).tables["work"]) == 10
+    assert len(snapshot_format.freeze_state(cluster.machine).tables["work"]) == 10
 
 
 def test_loaded_rows_are_in_the_copies():
@@ -110,8 +110,8 @@ def test_loaded_rows_are_in_the_copies():
 
 def test_a_table_that_was_short_when_the_copies_were_made_is_left_out_until_the_next_reading():
     cluster = given(item("w1"))
-    snapshot_format.freeze(cluster.machine).release()
+    snapshot_format.freeze_state(cluster.machine).release()
     cluster.do(node("a"))
     check_copies(cluster.state)
     assert "peers" not in cluster.state.copies.tables
-    assert listed(snapshot_format.freeze(cluster.machine).tables)["peers"] == [*cluster.state.peers.values()]
+    assert listed(snapshot_format.freeze_state(cluster.machine).tables)["peers"] == [*cluster.state.peers.values()]

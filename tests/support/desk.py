@@ -13,7 +13,7 @@ import httpx
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from ringrift_cluster.replication.protocol import StreamBatch
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from tests.support.feeding import Voter
 from tests.support.following import item
 from tests.support.streaming import Pipe, Streaming
@@ -64,7 +64,7 @@ class Desk:
 
     def __init__(self, directory: Path, **options: Any) -> None:
         self.voter = Voter("a", directory, keep=options.pop("keep", 1000))
-        self.router = FeedApp(self.voter, **options)
+        self.router = ReplicationApp(self.voter, **options)
         #: Whether the clients' token is valid.
         self.good = True
         self._app = Streaming(self._admitting)

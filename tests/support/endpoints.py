@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringrift_cluster.api import openapi
-from ringrift_cluster.api.app import routes
+from ringrift_cluster.api.app import all_api_routes
 from ringrift_cluster.api.routing import ApiRoute
 from statemachine.types import Scope
 
@@ -65,4 +65,4 @@ class Endpoint:
         return next(iter(self.shown.values()))[openapi.JSON]["example"]
 
 
-ENDPOINTS = [Endpoint(route) for route in routes() if route.include_in_schema]
+ENDPOINTS = [Endpoint(route) for route in all_api_routes() if route.include_in_schema]

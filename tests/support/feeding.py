@@ -10,19 +10,19 @@ from typing import Any
 
 import httpx
 
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeLinks, Process, Services
+from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
 from statemachine.replica import Proposed
-from statemachine.snapshot_format import freeze, header, write
+from statemachine.snapshot_format import build_header, freeze_state, write
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
 from tests.support.streaming import Pipe, Streaming
@@ -88,9 +88,9 @@ class Voter(MemoryReplica):
     async def snapshot_file(self, max_behind: int = 5_000) -> File:
         self.snapshots += 1
         path = self.directory / f"{self.says.node_id}-{self.machine.index}.snap"
-        frozen = freeze(self.machine)
+        frozen = freeze_state(self.machine)
         with path.open("wb") as out:
-            write(frozen, header(frozen, self.says.cluster_id, self.says.voters), out)
+            write(frozen, build_header(frozen, self.says.cluster_id, self.says.voters), out)
         frozen.release()
         return File(path)
 
@@ -177,9 +177,9 @@ def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = Non
         voters=urls,
         history=HistoryStore(replica.directory / "history.sqlite"),
         token=token,
-        files=Files(BlobStore(replica.directory / "blobs"), Logs(replica.directory)),
-        process=Process(lambda order: None),
-        links=NodeLinks(feed=FeedApp(replica, beat_s=0.05)),
+        files=Files(BlobStore(replica.directory / "blobs"), JobLogReader(replica.directory)),
+        process=NodeProcessControl(lambda order: None),
+        links=NodeLinks(feed=ReplicationApp(replica, beat_s=0.05)),
     )
 
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.evaluation.match_plans import play_plans
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.evaluation.ratings import rate_champions
 from ringrift_cluster.controllers.experiments.branches import end_branches
-from ringrift_cluster.controllers.experiments.heuristics import try_weights
+from ringrift_cluster.controllers.experiments.heuristics import start_weight_tests
 from ringrift_cluster.controllers.experiments.populations import run_populations
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
-from ringrift_cluster.controllers.training.rollback import watch_champions
+from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import validate_models
@@ -39,12 +39,12 @@ POLICIES: Sequence[Callable[[State], list[Command]]] = (
     queue_training,
     validate_models,
     run_gauntlets,
-    watch_champions,
+    check_champion_regressions,
     rate_champions,
     expire_artifacts,
     run_searches,
-    try_weights,
-    play_plans,
+    start_weight_tests,
+    advance_match_plans,
     end_branches,
     run_populations,
 )
@@ -143,7 +143,7 @@ class Fleet:
     def _match(self, job: Job) -> CompleteJob:
         spec = self.state.work[job.work].spec
         groups = int(spec.params["groups"])
-        players = self.state.configs()[self.state.index.game_of(spec.config)].players
+        players = self.state.configs()[self.state.index.root_config(spec.config)].players
         size = 2 if players == 2 else 2 * players
         won = min(self.score(job.work) * groups * size // 4, groups * size)
         histogram = [0] * (2 * size + 1)

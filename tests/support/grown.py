@@ -30,7 +30,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
-from statemachine.tallies import added
+from statemachine.tallies import add_match_to_standing
 from statemachine.types import Evidence, Gpu, Input, MatchResult, PeerFacts, Tally
 from tests.support.state_machine import digest_of
 
@@ -193,7 +193,7 @@ class _Rows:
                 peer = f"node-{(number + n) % self.size.nodes}"
                 self._add("matches", Match(f"evaluation-{key}-{n}.1@0", key, result, NOW_MS - HOUR_MS, peer))
                 pair = pair_key(key, a, b)
-                sums[pair] = added(sums.get(pair) or PairStanding(key, a, b), result, 1)
+                sums[pair] = add_match_to_standing(sums.get(pair) or PairStanding(key, a, b), result, 1)
         self.made["standings"] = list(sums.values())
 
     def _pairs(self, models: list[str]) -> Iterable[tuple[str, str]]:
@@ -241,7 +241,7 @@ class _Rows:
                 granted_at_ms=at_ms,
                 lease_ms=300_000,
                 renewed_at_ms=NOW_MS,
-                needs=self.state.needs_of(spec),
+                needs=self.state.resource_needs(spec),
                 timeout_ms=24 * HOUR_MS,
                 gpus=(f"GPU-{node}-{gpu}",),
                 started_at_ms=at_ms,

@@ -227,7 +227,7 @@ def _add(state: State, rng: random.Random) -> Iterator[Command]:
 
 
 def _bind(state: State, rng: random.Random) -> Iterator[Command]:
-    waiting = queries.pending(state, limit=5)
+    waiting = queries.pending_work_items(state, limit=5)
     if rng.random() < 0.3 or not waiting:
         yield ClaimWork(f"claim{rng.randrange(200)}", rng.choice((*PEERS, "worker")), limit=rng.randint(1, 3))
         return
@@ -318,7 +318,7 @@ def _files(state: State, rng: random.Random) -> Iterator[Command]:
 def _judge(state: State, rng: random.Random) -> Iterator[Command]:
     config = rng.choice(_configs(state))
     champion = state.index.champions.get(config, "")
-    candidates = queries.candidates(state, config)
+    candidates = queries.candidate_digests(state, config)
     if candidates and not champion:
         yield PromoteModel(config, candidates[0], "", Evidence("initial"))
     elif candidates:
@@ -369,7 +369,7 @@ def _second_thoughts(state: State, rng: random.Random) -> Iterator[Command]:
     """Generate commands that act on inconclusive evaluations and on candidates."""
     if state.gauntlets:
         yield ResumeGauntlet(rng.choice(list(state.gauntlets)), rng.randint(50, 200))
-    candidates = queries.candidates(state, CONFIGS[1])
+    candidates = queries.candidate_digests(state, CONFIGS[1])
     if candidates and rng.random() < 0.2:
         yield RefuseModel(CONFIGS[1], candidates[0], "it loses to a baseline")
 
@@ -525,7 +525,9 @@ _LEVEL_4_MAKERS = (
 def digests(machine: StateMachine) -> dict[str, str | int]:
     """Return the values that matching replicas share. Tables added after level 1 are omitted while empty."""
     tables = {name: rows for name, rows in machine.state.tables.items() if rows or name not in TABLE_LEVELS}
-    dumped = json.dumps({name: queries.dump(machine.state, name)[name] for name in tables}, sort_keys=True).encode()
+    dumped = json.dumps(
+        {name: queries.dump_tables(machine.state, name)[name] for name in tables}, sort_keys=True
+    ).encode()
     order = json.dumps({name: list(rows) for name, rows in tables.items()}).encode()
     return {
         "index": machine.index,
@@ -542,9 +544,9 @@ def replay(log: Log, detour_at: int = 0) -> StateMachine:
     for index, term, entry in log:
         machine.apply(index, term, entry)
         if index == detour_at:
-            frozen = snapshot_format.freeze(machine)
+            frozen = snapshot_format.freeze_state(machine)
             file = io.BytesIO()
-            snapshot_format.write(frozen, snapshot_format.header(frozen, "detour", ()), file)
+            snapshot_format.write(frozen, snapshot_format.build_header(frozen, "detour", ()), file)
             file.seek(0)
             machine = snapshot_format.read(file)[1]
     return machine

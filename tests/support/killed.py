@@ -157,7 +157,7 @@ async def evict(scene: Scene) -> None:
 
 def spoiled(scene: Scene) -> None:
     scene.give(scene.a, scene.b)
-    path = scene.b.blobs.location(DIGEST)
+    path = scene.b.blobs.path_for_digest(DIGEST)
     path.chmod(0o644)
     path.write_bytes(OTHER)
 
@@ -172,7 +172,7 @@ def bytes_of(path: Path) -> bytes:
 
 async def scrub(scene: Scene) -> None:
     scene.rules('{"copies": {"default": 0}, "manifest_age_ms": 10, "collect_ms": 3600000, "scrub_ms": 20}')
-    place = scene.b.blobs.location(DIGEST)
+    place = scene.b.blobs.path_for_digest(DIGEST)
     async with looked_after(scene.b):
         await eventually(lambda: bytes_of(place) in (DATA, b""))
         # A process that starts after the corrupt copy was removed finds it missing and fetches it on demand.
@@ -285,7 +285,7 @@ def killed_in(name: str, root: Path, stride: int) -> list[int]:
 
 def whole(blobs: BlobStore) -> dict[str, str]:
     """Return the digest of each file's contents in a store, by file name."""
-    return {d: hashlib.sha256(blobs.location(d).read_bytes()).hexdigest() for d in sorted(blobs.digests())}
+    return {d: hashlib.sha256(blobs.path_for_digest(d).read_bytes()).hexdigest() for d in sorted(blobs.digests())}
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.experiments.population_rules import initial_values, varied_setting
+from ringrift_cluster.controllers.experiments.population_rules import initial_values, parse_setting_range
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.branches import BranchSpec
@@ -20,7 +20,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.populations import StartPopulation
 from statemachine.evaluation.elo import expected_score
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.populations import Population
 from statemachine.settings import codec as settings_codec
@@ -59,7 +59,7 @@ class Learners(Fleet):
         super().__init__(peers=4)
         for key, config in dict(self.state.configs()).items():
             self._change(key, _learning(config, rate) if key == GAME else replace(config, enabled=False))
-        while not queries.champion(self.state, GAME):
+        while not queries.champion_digest(self.state, GAME):
             self.turn()
 
     def _change(self, key: str, config: GameConfig) -> None:
@@ -75,14 +75,14 @@ class Learners(Fleet):
 
     def start(self, members: int, machine_ms: int, text: str = "1e-4..1e-2,log", seed: int = 1) -> None:
         """Start a population that varies the learning rate, with a total budget of `machine_ms`."""
-        rates = initial_values(varied_setting(RATE, text), members, Random(seed))
+        rates = initial_values(parse_setting_range(RATE, text), members, Random(seed))
         changes = [{RATE: msgspec.json.encode(rate).decode()} for rate in rates]
         specs = (BranchSpec(f"{NAME}-{n}", GAME, "rates", one, shares_games=True) for n, one in enumerate(changes, 1))
         self.must(StartPopulation(tuple(specs), {RATE: text}, machine_ms, seed))
 
     def elo(self, config: str) -> float:
         """Return the true rating of a config's champion."""
-        return self.skills[queries.champion(self.state, config)].elo
+        return self.skills[queries.champion_digest(self.state, config)].elo
 
     def turn(self) -> None:
         while self.decide(step_ms=0):
@@ -114,7 +114,10 @@ class Learners(Fleet):
     def _match(self, job: Job) -> CompleteJob:
         done = super()._match(job)
         assert done.match is not None
-        a, b = (self.skills[digest].elo if (digest := model_of(one)) else 0.0 for one in (done.match.a, done.match.b))
+        a, b = (
+            self.skills[digest].elo if (digest := participant_model_digest(one)) else 0.0
+            for one in (done.match.a, done.match.b)
+        )
         won = [sum(self.rng.random() < expected_score(a - b) for _ in range(2)) for _ in range(done.counts["groups"])]
         histogram = (won.count(0), 0, won.count(1), 0, won.count(2))
         tally = Tally(seats_a=1, seats_b=1, wins_a=sum(won), wins_b=2 * len(won) - sum(won), draws=0)

@@ -12,7 +12,7 @@ import msgspec
 from statemachine import commands, settings
 from statemachine.cluster import control as cluster_control
 from statemachine.commands.base import Base
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Short
 
@@ -31,7 +31,7 @@ def salute(txn: Any, command: Salute) -> bool:
 
 
 class Controller(settings.Controller, frozen=True):
-    note: Annotated[Short, Since(LEVEL)] = ""
+    note: Annotated[Short, SinceLevel(LEVEL)] = ""
 
 
 def install() -> None:

@@ -5,7 +5,14 @@ from __future__ import annotations
 import datetime as dt
 from pathlib import Path
 
-from ringrift_cluster.security.certs import KeyPair, RevocationReason, issue, make_authority, read_certificate, revoke
+from ringrift_cluster.security.certs import (
+    KeyPair,
+    RevocationReason,
+    issue,
+    make_authority,
+    read_certificate,
+    revoke_certificates,
+)
 from ringrift_cluster.security.tls import TlsFiles
 
 
@@ -42,5 +49,5 @@ class Authority:
         path, now = self.ca.with_suffix(".crl"), dt.datetime.now(dt.UTC)
         serial = int(read_certificate((self.directory / f"{node_id}.crt").read_bytes(), now).serial, 16)
         before = path.read_bytes() if path.exists() else None
-        path.write_bytes(revoke(self.pair, before, [serial], RevocationReason.KEY_COMPROMISE, now))
+        path.write_bytes(revoke_certificates(self.pair, before, [serial], RevocationReason.KEY_COMPROMISE, now))
         return path.read_bytes()

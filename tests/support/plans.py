@@ -6,11 +6,11 @@ from collections.abc import Callable
 from random import Random
 
 from statemachine.commands.plans import StartPlan
-from statemachine.evaluation.meetings import Meeting, PlanReading
-from statemachine.evaluation.progress import next_meetings, read
+from statemachine.evaluation.meetings import MatchState, PlanState
+from statemachine.evaluation.progress import playable_matches, read
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
-from statemachine.tallies import added
+from statemachine.tallies import add_match_to_standing
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.state_machine import CONFIG
 
@@ -35,13 +35,13 @@ def result(a: str, b: str, wins_a: int, wins_b: int, draws: int = 0) -> MatchRes
 def count(sums: Sums, meeting: str, found: MatchResult) -> None:
     """Add a result to the totals of its match."""
     key = (meeting, *sorted((found.a, found.b)))
-    sums[key] = added(sums.get(key) or PairStanding(CONFIG, *key[1:]), found, 1)
+    sums[key] = add_match_to_standing(sums.get(key) or PairStanding(CONFIG, *key[1:]), found, 1)
 
 
-def by_chance(rng: Random) -> Callable[[Meeting], MatchResult]:
+def by_chance(rng: Random) -> Callable[[MatchState], MatchResult]:
     """Return a function that generates random results, including results with many draws."""
 
-    def play(meeting: Meeting) -> MatchResult:
+    def play(meeting: MatchState) -> MatchResult:
         won = rng.randint(0, meeting.missing)
         drawn = rng.randint(0, meeting.missing - won)
         sides = [meeting.a, meeting.b]
@@ -51,16 +51,16 @@ def by_chance(rng: Random) -> Callable[[Meeting], MatchResult]:
     return play
 
 
-def by_strength(meeting: Meeting) -> MatchResult:
+def by_strength(meeting: MatchState) -> MatchResult:
     """Return a result in which the player listed first in the plan wins every game."""
     a, b = sorted((meeting.a, meeting.b))
     return result(a, b, meeting.missing, 0)
 
 
-def play_out(row: Plan, play: Callable[[Meeting], MatchResult], sums: Sums | None = None) -> tuple[PlanReading, Sums]:
+def play_out(row: Plan, play: Callable[[MatchState], MatchResult], sums: Sums | None = None) -> tuple[PlanState, Sums]:
     """Play all matches of a plan, and check that no player is in two matches at once."""
     sums = {} if sums is None else sums
-    while found := next_meetings(row, sums):
+    while found := playable_matches(row, sums):
         players = [player for meeting in found for player in (meeting.a, meeting.b)]
         assert len(set(players)) == len(players), "somebody plays twice at a time"
         for meeting in found:

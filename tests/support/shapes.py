@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from statemachine import commands, schema
-from statemachine.feature_levels import type_at
+from statemachine.feature_levels import struct_type_at_level
 from statemachine.settings import codec as settings_codec
 
 GOLDEN = Path(__file__).parents[1] / "golden"
@@ -24,7 +24,7 @@ Shapes = dict[str, dict[str, dict[str, str]]]
 
 def shapes(level: int) -> Shapes:
     """Return all schemas of a feature level."""
-    effects = {commands.kind_of(kind): kind for kind in get_args(commands.Effect)}
+    effects = {commands.command_wire_name(kind): kind for kind in get_args(commands.Effect)}
     levels = {name: commands.FEATURE_LEVELS.get(kind, 1) for name, kind in effects.items()}
     known = {
         "commands": (effects, levels),
@@ -32,7 +32,11 @@ def shapes(level: int) -> Shapes:
         "settings": (settings_codec.GROUPS, settings_codec.GROUP_LEVELS),
     }
     return {
-        what: {name: fields(type_at(kind, level)) for name, kind in kinds.items() if came.get(name, 1) <= level}
+        what: {
+            name: fields(struct_type_at_level(kind, level))
+            for name, kind in kinds.items()
+            if came.get(name, 1) <= level
+        }
         for what, (kinds, came) in known.items()
     }
 

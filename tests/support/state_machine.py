@@ -133,7 +133,7 @@ class Cluster:
         obstacle = item_obstacle(work, state.now_ms, state.work.get, state.index.live) or peer_obstacle(
             state.peers[command.peer],
             work.spec.work_type,
-            state.needs_of(work.spec),
+            state.resource_needs(work.spec),
             [state.jobs[job] for job in state.index.live_jobs_of(command.peer)],
             state.limits,
             project_versions.programs_missing_on_nodes(state, work.spec.template, work.spec.config),
@@ -173,9 +173,9 @@ class Cluster:
 
     def restored(self) -> Cluster:
         """Return a copy of the cluster restored from a snapshot file."""
-        frozen = snapshot_format.freeze(self.machine)
+        frozen = snapshot_format.freeze_state(self.machine)
         file = io.BytesIO()
-        snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ("a",)), file)
+        snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ("a",)), file)
         file.seek(0)
         twin = object.__new__(Cluster)
         twin.machine = snapshot_format.read(file)[1]

@@ -18,18 +18,18 @@ import uvicorn
 from executors.agent.artifacts.service import StorageService
 from executors.agent.context import AgentContext, AgentOptions
 from executors.drivers.local import LocalDriver
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.machine.host import HostClock
 from executors.storage.download import Download
-from executors.storage.fetch import FetchTimeouts, NotStored, ObjectStore, Transfers
+from executors.storage.fetch import ArtifactDownloader, FetchTimeouts, NotInObjectStore, ObjectStore
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, Process, Services
+from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
-from statemachine.queries import ResolvedInput, resolve
+from statemachine.queries import ResolvedInput, resolve_input
 from statemachine.schema.artifacts import Artifact
 from statemachine.types import PeerFacts
 from tests.executors.memory import MemoryCluster
@@ -49,7 +49,7 @@ async def brought(store: ObjectStore, digest: str, target: Path, size_bytes: int
     """Resume a partial download from an object store. Return False if the object does not exist."""
     try:
         await Download(target, size_bytes, asyncio.to_thread).complete(partial(store.open, digest))
-    except NotStored:
+    except NotInObjectStore:
         return False
     return True
 
@@ -86,7 +86,7 @@ class Site:
 
     def store_nodes(self, digest: str) -> tuple[tuple[str, str], ...]:
         """Return the nodes that can fetch a file from an object store."""
-        return resolve(self.cluster.state, "", digest).store_nodes
+        return resolve_input(self.cluster.state, "", digest).store_nodes
 
     def rules(self, text: str) -> None:
         self.cluster.must(ChangeSetting("artifacts", text))
@@ -103,7 +103,7 @@ class Node:
         self.site = site
         self.name = name
         self.blobs = BlobStore(site.root / name, site.pool, quota_bytes)
-        self.transfers = Transfers(
+        self.transfers = ArtifactDownloader(
             self.blobs,
             site.http,
             name,
@@ -134,12 +134,12 @@ class Node:
             agent=lambda: AgentStatus(healthy=True),
             files=Files(
                 self.blobs,
-                Logs(site.root / name),
+                JobLogReader(site.root / name),
                 storage=self.storage.status,
                 bring=self.bring,
                 orphans=lambda: self.storage.orphans,
             ),
-            process=Process(lambda order: None),
+            process=NodeProcessControl(lambda order: None),
         )
         self.app = create_app(self.services)
 
@@ -155,7 +155,7 @@ class Node:
 
     async def fetch(self, digest: str) -> Path:
         async def again() -> ResolvedInput:
-            return resolve(self.site.cluster.state, "", digest)
+            return resolve_input(self.site.cluster.state, "", digest)
 
         return await self.transfers.fetch(await again(), again)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from executors.tracking.recorder import FOLDER, run_folder
-from executors.tracking.tensorboard import Point, encode, file_header
+from executors.tracking.tensorboard import ScalarPoint, encode_points, file_header
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
@@ -29,9 +29,9 @@ def begin_training(run: Callable[..., Sequence[object]], config: str, generation
     return CompleteJob(granted[0]["job"], granted[0]["fence"], outputs=(model,))
 
 
-def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[Point]) -> None:
+def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[ScalarPoint]) -> None:
     """Record loss values for a training job."""
     run = run_folder(data_dir / FOLDER, config, work_of(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:
-        file.write((b"" if file.tell() else file_header(points[0].at_s)) + encode(points))
+        file.write((b"" if file.tell() else file_header(points[0].at_s)) + encode_points(points))

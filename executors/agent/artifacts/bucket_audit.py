@@ -12,14 +12,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
-from executors.agent.artifacts.cluster_files import ClusterFiles
+from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import artifact_digests
 from executors.agent.context import AgentContext
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from executors.storage.fetch import ObjectStore
 from executors.storage.limits import PeerBackoff
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.store import BlobError
 from statemachine.commands.artifacts import DropHolder
 from statemachine.replica import ReplicaError
@@ -40,7 +40,7 @@ CONCURRENT_REQUESTS = 16
 class BucketAudit:
     """Periodically audits one bucket. Use it from a single event loop."""
 
-    def __init__(self, context: AgentContext, object_store: ObjectStore, cluster: ClusterFiles) -> None:
+    def __init__(self, context: AgentContext, object_store: ObjectStore, cluster: ClusterArtifactQueries) -> None:
         self._context = context
         self._store = object_store
         self._cluster = cluster
@@ -64,35 +64,38 @@ class BucketAudit:
         now, self.is_requested = self._context.clock.boot_s(), False
         if asked:
             self._retries.clear()
-        if not await self._cluster.read(self._is_elected):
+        if not await self._cluster.read(self._is_auditing_node):
             self.contents, self._orphans, self.trouble, self._audited_s = None, set(), "", float("-inf")
             return
-        if self._retries.wait_s(self.name):
+        if self._retries.remaining_backoff_s(self.name):
             return
         try:
             if now - self._audited_s >= every_s:
-                await self._audit()
+                await self._audit_bucket()
                 self._audited_s = now
             await self._update_metadata()
         except (BlobError, ReplicaError, OSError) as error:
             self._retries.failed(self.name)
             self.trouble = f"the audit of bucket {self.name} failed and will be retried within an hour: {error}"
-            retry_s = self._retries.wait_s(self.name)
+            retry_s = self._retries.remaining_backoff_s(self.name)
             log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", self.name, retry_s, error)
             return
         self._retries.answered(self.name)
         self.trouble = ""
 
-    def _is_elected(self, state: State) -> bool:
+    def _is_auditing_node(self, state: State) -> bool:
         nodes = [peer for peer in availability.nodes_with_store(state, self.name) if not peer.draining]
         return bool(nodes) and nodes[0].peer == self._context.peer
 
-    async def _audit(self) -> None:
+    async def _audit_bucket(self) -> None:
         # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
         digests = await self._cluster.read(partial(artifact_digests, holder=self.name))
         contents = await self._store.contents()
         unlisted = contents.files.keys() - digests.known
-        self.contents, self._orphans = contents, {digest for digest in unlisted if not contents.is_own(digest)}
+        self.contents, self._orphans = (
+            contents,
+            {digest for digest in unlisted if not contents.belongs_to_this_cluster(digest)},
+        )
         self.other_owner = contents.owner if contents.owner != contents.cluster_id else ""
         # Report missing files first, because other nodes rely on these copies and a later deletion may fail.
         missing = sorted(digests.held - contents.files.keys())
@@ -102,7 +105,7 @@ class BucketAudit:
             [d for d in contents.files if d in digests.known and not contents.has_own_metadata(d)]
         )
         expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
-        garbage = await self._cluster.unlisted(expired, self.name)
+        garbage = await self._cluster.register_and_find_unlisted(expired, self.name)
         # Metadata is written before its file, so a failed upload leaves metadata without a file.
         leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete([*garbage, *leftovers], contents)
@@ -119,14 +122,20 @@ class BucketAudit:
         await self._write_metadata(sorted(listed))
         self._forget_orphans(listed)
         models = await self._cluster.metadata(await self._cluster.models(self.name))
-        await _in_parallel(self._store.put_metadata, [m for d, m in models.items() if self._models.get(d) != m])
+        await _send_concurrent_requests(
+            self._store.put_metadata, [m for d, m in models.items() if self._models.get(d) != m]
+        )
         self._models = models
 
     async def _write_metadata(self, digests: Sequence[str]) -> None:
-        await _in_parallel(self._store.put_metadata, list((await self._cluster.metadata(digests)).values()))
+        await _send_concurrent_requests(
+            self._store.put_metadata, list((await self._cluster.metadata(digests)).values())
+        )
 
     async def _delete(self, digests: Sequence[str], contents: BucketContents) -> None:
-        await _in_parallel(lambda digest: self._store.delete(digest, contents.metadata.get(digest, ())), digests)
+        await _send_concurrent_requests(
+            lambda digest: self._store.delete(digest, contents.metadata.get(digest, ())), digests
+        )
 
     def _forget_orphans(self, digests: set[str]) -> None:
         if digests:
@@ -138,10 +147,10 @@ class BucketAudit:
         """Return the digests of the orphans that the last audit found. Raises ReplicaError."""
         return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
 
-    async def describe(self, digests: Sequence[str]) -> list[Orphan]:
+    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises BlobError."""
         contents = self.contents
-        return await _in_parallel(partial(self._store.describe, contents), digests) if contents else []
+        return await _send_concurrent_requests(partial(self._store.describe, contents), digests) if contents else []
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
@@ -149,7 +158,9 @@ class BucketAudit:
         if contents is None:
             return []
         await self._store.check_owner()
-        orphans = await self._cluster.unlisted([digest for digest in digests if digest in self._orphans], self.name)
+        orphans = await self._cluster.register_and_find_unlisted(
+            [digest for digest in digests if digest in self._orphans], self.name
+        )
         await self._delete(orphans, contents)
         self._forget_orphans(set(orphans))
         return orphans
@@ -162,7 +173,7 @@ class BucketAudit:
         self._context.transfers.backoff.answered(self.name)
 
 
-async def _in_parallel(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+async def _send_concurrent_requests(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
     """Send one request per item, in concurrent batches. Raise the first error."""
     results: list[R] = []
     for start in range(0, len(items), CONCURRENT_REQUESTS):

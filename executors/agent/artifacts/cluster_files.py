@@ -27,7 +27,7 @@ READ_BATCH = 2000
 POLL_S = 0.05
 
 
-class ClusterFiles:
+class ClusterArtifactQueries:
     """Queries one cluster about artifacts. Use it from a single event loop. All methods can raise ReplicaError."""
 
     def __init__(self, context: AgentContext, cluster_id: str) -> None:
@@ -46,7 +46,7 @@ class ClusterFiles:
         """Return the subset of `digests` that the local copy of the cluster state lists."""
         return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
 
-    async def unlisted(self, digests: Sequence[str], holder: str) -> list[str]:
+    async def register_and_find_unlisted(self, digests: Sequence[str], holder: str) -> list[str]:
         """Return the digests that the cluster does not list, and register `holder` as storing all the others.
 
         The local state may be stale, for example on a partitioned node, so the check goes through the Raft log.
@@ -79,10 +79,10 @@ class ClusterFiles:
         """Return the current metadata of the given files, omitting files that the cluster does not list."""
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
-            records |= await self.read(partial(self._metadata, digests[start : start + READ_BATCH]))
+            records |= await self.read(partial(self._metadata_from_state, digests[start : start + READ_BATCH]))
         return records
 
-    def _metadata(self, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
+    def _metadata_from_state(self, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
         return {
             digest: ArtifactMetadata(
                 self.cluster_id,

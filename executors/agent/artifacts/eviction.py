@@ -20,12 +20,12 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from executors.agent.artifacts.cluster_files import ClusterFiles
+from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.context import BATCH, AgentContext
 from executors.storage import metadata
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.limits import RateLimiter
-from executors.storage.metadata import Orphan
+from executors.storage.metadata import OrphanedCopy
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import StoredFile
 from statemachine.commands import Command
@@ -58,11 +58,15 @@ def artifact_digests(state: State, holder: str) -> ArtifactDigests:
     return ArtifactDigests(frozenset(state.artifacts), held)
 
 
-class Inventory:
+class ArtifactInventory:
     """Tracks and evicts the files in one node's artifact store. Use it from a single event loop."""
 
     def __init__(
-        self, context: AgentContext, cluster: ClusterFiles, fail: Callable[[str], None], check_now: Callable[[], None]
+        self,
+        context: AgentContext,
+        cluster: ClusterArtifactQueries,
+        fail: Callable[[str], None],
+        check_now: Callable[[], None],
     ) -> None:
         """Create the inventory. `fail` is called with each error message; `check_now` requests an early listing."""
         self._context = context
@@ -93,10 +97,10 @@ class Inventory:
         # Read the cluster state before listing the directory, because a file is stored before it is reported.
         digests = await self._cluster.read(partial(artifact_digests, holder=context.peer))
         async with self._orphans_lock:
-            self._orphans = await context.on_disk(self._ownership.orphans)
+            self._orphans = await context.run_in_disk_pool(self._ownership.orphans)
         await self.restore_listed_orphans()
-        self.files = await context.on_disk(context.blobs.stored)
-        await context.on_disk(context.blobs.used_bytes)
+        self.files = await context.run_in_disk_pool(context.blobs.stored)
+        await context.run_in_disk_pool(context.blobs.used_bytes)
         self.listed_at_ms = context.clock.wall_ms()
         stored = {file.digest for file in self.files}
         missing = sorted(digests.held - stored)
@@ -109,9 +113,11 @@ class Inventory:
         self._metadata_hashes = {digest: value for digest, value in self._metadata_hashes.items() if digest in stored}
         await self.write_metadata(sorted(stored & digests.known))
         age_s = context.options.blob_min_age_s
-        unreferenced = await context.on_disk(context.blobs.unreferenced, digests.known, age_s)
-        garbage = await self._cluster.unlisted([digest for digest in unreferenced if digest in stored], context.peer)
-        deleted = set(await context.on_disk(context.blobs.sweep, garbage, age_s))
+        unreferenced = await context.run_in_disk_pool(context.blobs.find_unreferenced_digests, digests.known, age_s)
+        garbage = await self._cluster.register_and_find_unlisted(
+            [digest for digest in unreferenced if digest in stored], context.peer
+        )
+        deleted = set(await context.run_in_disk_pool(context.blobs.sweep, garbage, age_s))
         self.files = [file for file in self.files if file.digest not in deleted and file.digest not in self._orphans]
         if deleted or missing or unregistered:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
@@ -119,13 +125,13 @@ class Inventory:
     async def _set_aside_foreign(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
         context, ownership, cluster_id = self._context, self._ownership, self._cluster.cluster_id
-        foreign = await context.on_disk(ownership.foreign, unlisted, cluster_id)
-        if orphans := await self._cluster.unlisted(sorted(foreign), context.peer):
+        foreign = await context.run_in_disk_pool(ownership.foreign, unlisted, cluster_id)
+        if orphans := await self._cluster.register_and_find_unlisted(sorted(foreign), context.peer):
             async with self._orphans_lock:
-                await context.on_disk(ownership.move_to_orphans, orphans)
+                await context.run_in_disk_pool(ownership.move_to_orphans, orphans)
                 self._orphans = self._orphans.union(orphans)
-        if await context.on_disk(ownership.owner) != cluster_id:
-            await context.on_disk(ownership.set_owner, cluster_id)
+        if await context.run_in_disk_pool(ownership.owner) != cluster_id:
+            await context.run_in_disk_pool(ownership.set_owner, cluster_id)
         self.is_owned = True
 
     async def restore_listed_orphans(self) -> None:
@@ -135,9 +141,9 @@ class Inventory:
             listed = await self._cluster.listed(self._orphans) if self._orphans else set()
             if not listed:
                 return
-            await context.on_disk(self._ownership.restore_orphans, listed)
+            await context.run_in_disk_pool(self._ownership.restore_orphans, listed)
             self._orphans = self._orphans - listed
-        await context.on_disk(context.blobs.used_bytes)
+        await context.run_in_disk_pool(context.blobs.used_bytes)
         await context.propose_all([AddHolder(digest, context.peer) for digest in sorted(listed)])
 
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
@@ -155,7 +161,7 @@ class Inventory:
 
         try:
             if records:
-                await self._context.on_disk(write)
+                await self._context.run_in_disk_pool(write)
         except OSError as error:
             # Do not raise: on a full disk, the deletions that follow must still run.
             self._fail(f"cannot write artifact metadata: {diagnose_error(blobs.root, error)}")
@@ -164,16 +170,18 @@ class Inventory:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
         return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
 
-    async def describe(self, digests: Sequence[str]) -> list[Orphan]:
+    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""
-        return await self._context.on_disk(self._ownership.describe, digests)
+        return await self._context.run_in_disk_pool(self._ownership.describe, digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
         context = self._context
         async with self._orphans_lock:
-            orphans = await self._cluster.unlisted([d for d in digests if d in self._orphans], context.peer)
-            await context.on_disk(self._ownership.purge, orphans)
+            orphans = await self._cluster.register_and_find_unlisted(
+                [d for d in digests if d in self._orphans], context.peer
+            )
+            await context.run_in_disk_pool(self._ownership.purge, orphans)
             self._orphans = self._orphans.difference(orphans)
         self._check_now()
         return orphans
@@ -185,12 +193,12 @@ class Inventory:
             return
         projects = self._context.projects
         limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
-        if blobs.taken_bytes <= limit_bytes or await self._context.on_disk(blobs.used_bytes) <= limit_bytes:
+        if blobs.taken_bytes <= limit_bytes or await self._context.run_in_disk_pool(blobs.used_bytes) <= limit_bytes:
             return
         if projects is not None and await projects.delete_unused():
             await self.evict(wanted_bytes)
             return
-        self.files = await self._context.on_disk(blobs.stored)
+        self.files = await self._context.run_in_disk_pool(blobs.stored)
         excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
         now = self._context.clock.boot_s()
         unused_since_s = self._context.clock.wall_ms() / 1000 - self._context.options.evict_min_age_s
@@ -203,14 +211,14 @@ class Inventory:
             if self._refused_until_s.get(file.digest, 0.0) <= now and blobs.begin_delete(file.digest):
                 candidates.append(file)
                 excess_bytes -= file.size_bytes
-        await self._release(candidates)
+        await self._release_and_delete_copies(candidates)
         if not candidates:
             self._fail(
                 f"the artifact store exceeds its quota of {blobs.quota_bytes} bytes "
-                f"and no file can be evicted{self._orphans_hint()}"
+                f"and no file can be evicted{self._orphan_quota_hint()}"
             )
 
-    async def _release(self, candidates: list[StoredFile]) -> None:
+    async def _release_and_delete_copies(self, candidates: list[StoredFile]) -> None:
         """Ask the cluster to release the given copies, and delete the copies that it releases."""
         if not candidates:
             return
@@ -232,7 +240,7 @@ class Inventory:
                 # The cluster does not know about this copy, so it did not check that another copy exists.
                 blobs.cancel_delete(file.digest)
                 self._check_now()
-            elif await context.on_disk(blobs.finish_delete, file.digest):
+            elif await context.run_in_disk_pool(blobs.finish_delete, file.digest):
                 freed_bytes += file.size_bytes
                 self.evicted += 1
             else:
@@ -251,15 +259,15 @@ class Inventory:
         if blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
         self._fail(
-            f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._orphans_hint()}"
+            f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._orphan_quota_hint()}"
         )
         return False
 
-    def _orphans_hint(self) -> str:
+    def _orphan_quota_hint(self) -> str:
         return "; orphans count towards the quota, see `ringrift-node artifacts orphans`" if self._orphans else ""
 
 
-class Scrubber:
+class ChecksumScrubber:
     """Verifies the checksums of stored files and replaces corrupt copies. Use it from a single event loop."""
 
     def __init__(self, context: AgentContext, rng: random.Random) -> None:
@@ -272,20 +280,22 @@ class Scrubber:
         self.doubted: set[str] = set()
         self.scrubbed = self.quarantined = 0
 
-    async def read_all(self) -> None:
+    async def verify_all_files(self) -> None:
         """Verify every file once, spreading the reads over `every_ms`."""
-        files = await self._context.on_disk(self._context.blobs.digests)
+        files = await self._context.run_in_disk_pool(self._context.blobs.digests)
         sorted_digests = sorted(files)
         # Start at a random file, so that a node that restarts often still verifies every file.
         start_index = self._rng.randrange(len(sorted_digests)) if sorted_digests else 0
         start_s = self._context.clock.boot_s()
         for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
             await self._verify_file(digest)
-            await self._rest(start_s + verified_count * self.every_ms / 1000 / len(sorted_digests))
+            await self._sleep_verifying_reported_files(
+                start_s + verified_count * self.every_ms / 1000 / len(sorted_digests)
+            )
         if not sorted_digests:
-            await self._rest(start_s + self._context.options.storage_every_s)
+            await self._sleep_verifying_reported_files(start_s + self._context.options.storage_every_s)
 
-    async def _rest(self, until_s: float) -> None:
+    async def _sleep_verifying_reported_files(self, until_s: float) -> None:
         """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):
@@ -317,17 +327,17 @@ class Scrubber:
         """Compute the SHA-256 digest of a file, reading within the rate limit. Raises OSError."""
         hasher = hashlib.sha256()
         with path.open("rb") as file:
-            while chunk := await self._context.on_disk(file.read, CHUNK_BYTES):
-                await self._context.on_disk(hasher.update, chunk)
+            while chunk := await self._context.run_in_disk_pool(file.read, CHUNK_BYTES):
+                await self._context.run_in_disk_pool(hasher.update, chunk)
                 await self._limiter.take(len(chunk))
         return hasher.hexdigest()
 
     async def replace_bad_copy(self, digest: str) -> None:
         """Quarantine a corrupt copy, report it to the cluster, and fetch an intact copy."""
-        quarantine_path = await self._context.on_disk(self._context.blobs.quarantine, digest)
+        quarantine_path = await self._context.run_in_disk_pool(self._context.blobs.quarantine, digest)
         self.quarantined += 1
         log.error("event=bad_copy digest=%s kept_at=%s", digest, quarantine_path)
         await self._context.propose([DropHolder(digest, self._context.peer)])
-        artifact = await self._context.resolved(digest)
+        artifact = await self._context.resolve_file_holders(digest)
         if artifact.holders:
-            await self._context.transfers.fetch(artifact, partial(self._context.resolved, digest))
+            await self._context.transfers.fetch(artifact, partial(self._context.resolve_file_holders, digest))

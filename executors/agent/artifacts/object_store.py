@@ -23,18 +23,18 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from executors.agent.artifacts.cluster_files import ClusterFiles
-from executors.agent.artifacts.eviction import Scrubber
+from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
+from executors.agent.artifacts.eviction import ChecksumScrubber
 from executors.agent.context import AgentContext
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import diagnose_error
-from executors.storage.download import OffsetStream, SourceFailed
-from executors.storage.fetch import NotStored, ObjectStore
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.download import OffsetStream, TransferInterrupted
+from executors.storage.fetch import NotInObjectStore, ObjectStore
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.store import BlobError
 from executors.text import files as text_files
-from statemachine.artifacts.replication import Copy
+from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands.artifacts import AddHolder
 from statemachine.schema.artifacts import STORE
 
@@ -77,7 +77,7 @@ INHERITED = " inherited"
 PERMISSIONS = "s3:ListBucket, s3:GetObject, s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload"
 
 
-class StoreError(SourceFailed):
+class StoreError(TransferInterrupted):
     """An object store request failed. The message includes the store's response."""
 
 
@@ -101,7 +101,7 @@ class Bucket:
         return f"{STORE}{self.bucket}{'/' if self.prefix else ''}{self.prefix}"
 
 
-def parse(url: str) -> tuple[str, str]:
+def parse_bucket_url(url: str) -> tuple[str, str]:
     """Parse s3://BUCKET/PREFIX or BUCKET into (bucket, prefix). Raises ValueError."""
     match = _URL.fullmatch(url)
     if match is None or len(url) > 100:
@@ -119,7 +119,7 @@ def read_credentials(path: Path) -> dict[str, str]:
         parser.read_string(text_files.read(path.expanduser()))
     except OSError as error:
         raise StoreMisconfigured(f"cannot read the credentials file {path} ({diagnose_error(path, error)})") from None
-    except text_files.BadText as error:
+    except text_files.InvalidTextError as error:
         raise StoreMisconfigured(f"cannot read the credentials file {path} ({error})") from None
     except configparser.Error:
         raise StoreMisconfigured(
@@ -137,7 +137,7 @@ def read_credentials(path: Path) -> dict[str, str]:
     return credentials
 
 
-class _Source(io.FileIO):
+class _AbortableUploadFile(io.FileIO):
     """A file being uploaded. Setting `ended` makes reads fail, which makes obstore abort the upload."""
 
     ended = False
@@ -157,10 +157,10 @@ class S3ObjectStore:
         self._cluster_id = cluster_id
         #: ID of the cluster that owned the prefix when the owner object was last read.
         self._owner: str | None = None
-        self._store = _connect(bucket, {"read_timeout": READ_TIMEOUT, "timeout": REQUEST_TIMEOUT}, RETRY)
+        self._store = _create_s3_store(bucket, {"read_timeout": READ_TIMEOUT, "timeout": REQUEST_TIMEOUT}, RETRY)
         # Uploads have no read timeout, because it would cover the whole time from the start of an upload to its
         # response.
-        self._uploads = _connect(bucket, {"timeout": PART_TIMEOUT}, PART_RETRY)
+        self._uploads = _create_s3_store(bucket, {"timeout": PART_TIMEOUT}, PART_RETRY)
 
     @asynccontextmanager
     async def open(self, digest: str, have: int) -> AsyncIterator[OffsetStream]:
@@ -171,7 +171,7 @@ class S3ObjectStore:
         import obstore
         from obstore.exceptions import NotFoundError
 
-        key = _key(digest)
+        key = _artifact_object_key(digest)
         with self._as_store_errors():
             try:
                 if have and have >= (await obstore.head_async(self._store, key))["size"]:
@@ -179,7 +179,7 @@ class S3ObjectStore:
                 options: GetOptions = {"range": {"offset": have}} if have else {}
                 response = await obstore.get_async(self._store, key, options=options)
             except (FileNotFoundError, NotFoundError):
-                raise NotStored(f"{self.name} does not contain the file") from None
+                raise NotInObjectStore(f"{self.name} does not contain the file") from None
             yield have, response.stream(min_chunk_size=CHUNK_BYTES)
 
     async def put(self, digest: str, source: Path) -> None:
@@ -187,13 +187,17 @@ class S3ObjectStore:
 
         A failed or cancelled upload leaves no parts in the store, unless the store is unreachable.
         """
-        await self._claim()
+        await self._verify_prefix_ownership()
         import obstore
 
-        with _Source(source) as file, self._as_store_errors():
+        with _AbortableUploadFile(source) as file, self._as_store_errors():
             part_bytes = max(PART_BYTES, -(-source.stat().st_size // MAX_PARTS))
             request = obstore.put_async(
-                self._uploads, _key(digest), file, chunk_size=part_bytes, max_concurrency=CONCURRENT_PARTS
+                self._uploads,
+                _artifact_object_key(digest),
+                file,
+                chunk_size=part_bytes,
+                max_concurrency=CONCURRENT_PARTS,
             )
             upload = asyncio.ensure_future(request)
             try:
@@ -209,8 +213,8 @@ class S3ObjectStore:
     async def put_metadata(self, record: ArtifactMetadata) -> None:
         """Store the metadata of a file, which marks the file as belonging to this cluster."""
         assert record.artifact is not None
-        await self._claim()
-        await self._write(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
+        await self._verify_prefix_ownership()
+        await self._write_object(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
 
     async def contents(self) -> BucketContents:
         """List all files and their metadata objects, whichever cluster owns the prefix."""
@@ -232,44 +236,49 @@ class S3ObjectStore:
                         contents.metadata.setdefault(match[2], {})[match[1]] = entry
         return contents
 
-    async def describe(self, contents: BucketContents, digest: str) -> Orphan:
+    async def describe(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`, or detect its format if it has none."""
         file, versions = contents.files[digest], contents.metadata.get(digest)
         record, head = ArtifactMetadata(""), b""
         if versions:
             cluster_id = max(versions, key=lambda name: versions[name].modified_ms)
-            record = metadata.decode(await self._read(_metadata_key(cluster_id, digest)) or b"")
+            record = metadata.decode(await self._read_small_object(_metadata_key(cluster_id, digest)) or b"")
         if record.artifact is None and file.size_bytes:
-            head = await self._read(_key(digest), {"range": (0, min(file.size_bytes, metadata.HEAD_BYTES))}) or b""
-        return Orphan(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
+            head = (
+                await self._read_small_object(
+                    _artifact_object_key(digest), {"range": (0, min(file.size_bytes, metadata.HEAD_BYTES))}
+                )
+                or b""
+            )
+        return OrphanedCopy(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
         """Delete a file, and then the metadata that the given clusters stored for it."""
-        await self._claim()
+        await self._verify_prefix_ownership()
         import obstore
         from obstore.exceptions import NotFoundError
 
-        for key in (_key(digest), *(_metadata_key(cluster_id, digest) for cluster_id in clusters)):
+        for key in (_artifact_object_key(digest), *(_metadata_key(cluster_id, digest) for cluster_id in clusters)):
             with self._as_store_errors(), suppress(FileNotFoundError, NotFoundError):
                 await obstore.delete_async(self._store, key)
 
     async def check_owner(self) -> None:
         """Reread the owner of the prefix, and raise StoreMisconfigured if another cluster owns it."""
         self._owner = None
-        await self._claim()
+        await self._verify_prefix_ownership()
 
     async def take_over(self) -> None:
         """Make this cluster the owner of the prefix, but not of the files in it."""
         if (await self._read_owner()).removesuffix(INHERITED) != self._cluster_id:
-            await self._write(OWNER_OBJECT, f"{self._cluster_id}{INHERITED}".encode())
+            await self._write_object(OWNER_OBJECT, f"{self._cluster_id}{INHERITED}".encode())
             await self.check_owner()
 
     async def finish_takeover(self) -> None:
         """Record that the prefix no longer contains files of another cluster."""
         await self.check_owner()
-        await self._write(OWNER_OBJECT, self._cluster_id.encode())
+        await self._write_object(OWNER_OBJECT, self._cluster_id.encode())
 
-    async def _claim(self) -> None:
+    async def _verify_prefix_ownership(self) -> None:
         """Check that this cluster owns the prefix, so that two clusters never both delete a file that they list."""
         if self._owner == self._cluster_id:
             return
@@ -284,16 +293,16 @@ class S3ObjectStore:
 
     async def _read_owner(self) -> str:
         """Return the text of the owner object, and create the object if it is missing."""
-        content = await self._read(OWNER_OBJECT)
+        content = await self._read_small_object(OWNER_OBJECT)
         if content is None:
             with self._as_store_errors():
                 await self._create_owner_object()
-            content = await self._read(OWNER_OBJECT) or b""
+            content = await self._read_small_object(OWNER_OBJECT) or b""
         text = content.decode("utf-8", "replace")
         self._owner = text.removesuffix(INHERITED)
         return text
 
-    async def _read(self, key: str, options: GetOptions | None = None) -> bytes | None:
+    async def _read_small_object(self, key: str, options: GetOptions | None = None) -> bytes | None:
         """Return the content of a small object, or None if it does not exist."""
         import obstore
         from obstore.exceptions import NotFoundError
@@ -302,7 +311,7 @@ class S3ObjectStore:
             return bytes(await (await obstore.get_async(self._store, key, options=options)).bytes_async())
         return None
 
-    async def _write(self, key: str, content: bytes) -> None:
+    async def _write_object(self, key: str, content: bytes) -> None:
         import obstore
 
         with self._as_store_errors():
@@ -348,7 +357,7 @@ class S3ObjectStore:
             raise StoreError(f"{self.name}: {_redact_error(str(error))}") from None
 
 
-def _key(digest: str) -> str:
+def _artifact_object_key(digest: str) -> str:
     return f"{digest[:2]}/{digest}"
 
 
@@ -364,10 +373,10 @@ def _redact_error(text: str) -> str:
 
 def check_config(bucket: Bucket) -> None:
     """Validate the bucket configuration without connecting. Raises StoreMisconfigured."""
-    _connect(bucket, {}, RETRY)
+    _create_s3_store(bucket, {}, RETRY)
 
 
-def _connect(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: Mapping[str, Any]) -> S3Store:
+def _create_s3_store(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: Mapping[str, Any]) -> S3Store:
     try:
         from obstore.store import S3Store
     except ImportError:
@@ -412,8 +421,8 @@ class ObjectStoreSync:
         self,
         context: AgentContext,
         object_store: ObjectStore,
-        cluster: ClusterFiles,
-        scrubber: Scrubber,
+        cluster: ClusterArtifactQueries,
+        scrubber: ChecksumScrubber,
         fail: Callable[[str], None],
     ) -> None:
         """Create the uploader. `fail` is called with each error message."""
@@ -428,13 +437,13 @@ class ObjectStoreSync:
 
     def takes(self, store: str) -> bool:
         """Return whether this node can access the object store and is not backing off after a failure."""
-        return self._object_store.name == store and not self._transfers.backoff.wait_s(store)
+        return self._object_store.name == store and not self._transfers.backoff.remaining_backoff_s(store)
 
-    async def put(self, copy: Copy) -> bool:
+    async def put(self, copy: PlannedCopy) -> bool:
         """Verify a local file and upload it. Return whether the upload succeeded."""
         object_store, backoff = self._object_store, self._transfers.backoff
-        path = self._context.blobs.location(copy.digest)
-        with self._context.blobs.pinned([copy.digest]):
+        path = self._context.blobs.path_for_digest(copy.digest)
+        with self._context.blobs.pin_files([copy.digest]):
             try:
                 if await self._scrubber.digest(path) != copy.digest:
                     await self._scrubber.replace_bad_copy(copy.digest)

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from executors.agent.artifacts.bucket_audit import BucketAudit
-from executors.agent.artifacts.cluster_files import ClusterFiles
-from executors.agent.artifacts.eviction import Inventory
+from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
+from executors.agent.artifacts.eviction import ArtifactInventory
 from executors.agent.context import AgentContext
-from executors.storage.metadata import Orphan
+from executors.storage.metadata import OrphanedCopy
 from statemachine.artifacts.orphans import LEVEL
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.state import State
@@ -27,16 +27,20 @@ class OrphanHolder(Protocol):
 
     async def orphans(self) -> set[str]: ...
 
-    async def describe(self, digests: Sequence[str]) -> list[Orphan]: ...
+    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]: ...
 
     async def purge(self, digests: Sequence[str]) -> list[str]: ...
 
 
-class NodeOrphans:
+class NodeOrphanTracker:
     """Tracks the orphans in a node's store and bucket. Use it from a single event loop."""
 
     def __init__(
-        self, context: AgentContext, cluster: ClusterFiles, inventory: Inventory, bucket: BucketAudit | None
+        self,
+        context: AgentContext,
+        cluster: ClusterArtifactQueries,
+        inventory: ArtifactInventory,
+        bucket: BucketAudit | None,
     ) -> None:
         self._context = context
         self._cluster = cluster

@@ -10,13 +10,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
-from executors.agent.artifacts.eviction import Inventory, artifact_digests
+from executors.agent.artifacts.eviction import ArtifactInventory, artifact_digests
 from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.context import BATCH, AgentContext
 from executors.storage.store import BlobError
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts import replication
-from statemachine.artifacts.replication import Copy
+from statemachine.artifacts.replication import PlannedCopy
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.replica import ReplicaError
@@ -32,7 +32,7 @@ class Replicator:
     def __init__(
         self,
         context: AgentContext,
-        inventory: Inventory,
+        inventory: ArtifactInventory,
         store_sync: ObjectStoreSync | None,
         fail: Callable[[str], None],
     ) -> None:
@@ -75,23 +75,23 @@ class Replicator:
         copies = [*plan.copies, *(c for c in fallbacks if self._missing_for_s(c) >= fallback_after_s)]
         assigned = [copy for copy in copies if peer in (copy.target, copy.via)]
         pushable = [c for c in copies if c.address and c.target != peer and any(name == peer for name, _ in c.sources)]
-        overdue = self._overdue(pushable, 0.0 if at_once else rules.push_after_ms / 1000)
-        self._remember(assigned + pushable + fallbacks)
+        overdue = self._overdue_copies(pushable, 0.0 if at_once else rules.push_after_ms / 1000)
+        self._track_planned_copies(assigned + pushable + fallbacks)
         self.waiting = len(assigned)
         for copy in self._select_copies(assigned, rules.files_per_job):
-            if await self._try(copy, self._store if copy.via else self._copy):
+            if await self._attempt_transfer(copy, self._upload_to_object_store if copy.via else self._fetch_local_copy):
                 self.waiting -= 1
         for copy in self._select_copies(overdue, rules.files_per_job):
-            if await self._try(copy, self._send) and not at_once:
+            if await self._attempt_transfer(copy, self._push_to_target_node) and not at_once:
                 self._push_targets.add(copy.target)
 
-    def _select_copies(self, copies: list[Copy], limit: int) -> list[Copy]:
+    def _select_copies(self, copies: list[PlannedCopy], limit: int) -> list[PlannedCopy]:
         """Return up to `limit` copies whose target is not backing off, with the most recently failed copies last."""
-        eligible = [copy for copy in copies if not self._transfers.backoff.wait_s(copy.target)]
+        eligible = [copy for copy in copies if not self._transfers.backoff.remaining_backoff_s(copy.target)]
         eligible.sort(key=lambda copy: self._last_attempt_s.get((copy.digest, copy.target), float("-inf")))
         return eligible[:limit]
 
-    async def _try(self, copy: Copy, transfer: Callable[[Copy], Awaitable[bool]]) -> bool:
+    async def _attempt_transfer(self, copy: PlannedCopy, transfer: Callable[[PlannedCopy], Awaitable[bool]]) -> bool:
         key = copy.digest, copy.target
         # Record the attempt first, so that a copy whose exception aborts this round does not go first in the next
         # round.
@@ -101,7 +101,7 @@ class Replicator:
             self._last_attempt_s.pop(key, None)
         return succeeded
 
-    def _remember(self, planned: list[Copy]) -> None:
+    def _track_planned_copies(self, planned: list[PlannedCopy]) -> None:
         """Record the planned copies. Once all files are planned, stop tracking copies that are no longer needed."""
         self._planned_copies.update((copy.digest, copy.target) for copy in planned)
         if not self.skip:
@@ -113,7 +113,7 @@ class Replicator:
             }
             self._planned_copies.clear()
 
-    async def _copy(self, copy: Copy) -> bool:
+    async def _fetch_local_copy(self, copy: PlannedCopy) -> bool:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
         if self._context.blobs.path(copy.digest) is not None:
             return True
@@ -128,30 +128,30 @@ class Replicator:
         self.copied += 1
         return True
 
-    async def _store(self, copy: Copy) -> bool:
+    async def _upload_to_object_store(self, copy: PlannedCopy) -> bool:
         """Upload a file to the object store, fetching it first if necessary. Return whether the upload succeeded."""
         store_sync = self._store_sync
         if store_sync is None or not store_sync.takes(copy.target):
             return False
-        return await self._copy(copy) and await store_sync.put(copy)
+        return await self._fetch_local_copy(copy) and await store_sync.put(copy)
 
-    def _overdue(self, missing: list[Copy], wait_s: float) -> list[Copy]:
+    def _overdue_copies(self, missing: list[PlannedCopy], wait_s: float) -> list[PlannedCopy]:
         """Return the copies that have been missing for `wait_s` or whose target cannot fetch them, oldest first."""
         due = [c for c in missing if self._missing_for_s(c) >= wait_s or c.target in self._push_targets]
         return sorted(due, key=lambda c: self._missing_since_s[c.digest, c.target])
 
-    def _missing_for_s(self, copy: Copy) -> float:
+    def _missing_for_s(self, copy: PlannedCopy) -> float:
         """Return the number of seconds since a missing copy first appeared in this node's plans."""
         now = self._context.clock.boot_s()
         return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
 
-    async def _send(self, copy: Copy) -> bool:
+    async def _push_to_target_node(self, copy: PlannedCopy) -> bool:
         """Push a file to its target node. Return whether the target now has the file."""
         path = self._context.blobs.path(copy.digest)
-        if path is None or self._transfers.backoff.wait_s(copy.target):
+        if path is None or self._transfers.backoff.remaining_backoff_s(copy.target):
             return False
         try:
-            with self._context.blobs.pinned([copy.digest]):
+            with self._context.blobs.pin_files([copy.digest]):
                 await self._sender.send(path, copy)
         except UploadFailed as error:
             self._fail(str(error))
@@ -161,7 +161,7 @@ class Replicator:
         return True
 
 
-class GatewayStorage:
+class SshHostStorage:
     """Replaces `StorageService` for an SSH host, whose files are kept in the store of its gateway node.
 
     The cluster registers a job's outputs under the SSH host's name. This class registers them under `store_peer`

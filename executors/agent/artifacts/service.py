@@ -20,10 +20,10 @@ from contextvars import Context
 from functools import partial
 
 from executors.agent.artifacts.bucket_audit import BucketAudit
-from executors.agent.artifacts.cluster_files import ClusterFiles
-from executors.agent.artifacts.eviction import Inventory, Scrubber
+from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
+from executors.agent.artifacts.eviction import ArtifactInventory, ChecksumScrubber
 from executors.agent.artifacts.object_store import ObjectStoreSync
-from executors.agent.artifacts.orphans import NodeOrphans
+from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.replication import Replicator
 from executors.agent.context import BATCH, AgentContext
 from executors.storage.disk_errors import diagnose_error
@@ -56,18 +56,20 @@ class StorageService:
         """Create the service. `cluster_id` defaults to the replica's current cluster."""
         self._context = context
         self._transfers = context.transfers
-        self._cluster = cluster = ClusterFiles(context, cluster_id)
-        self.inventory = Inventory(context, cluster, self._fail, self.check_now)
-        self.scrubber = Scrubber(context, rng or random.Random())
+        self._cluster = cluster = ClusterArtifactQueries(context, cluster_id)
+        self.inventory = ArtifactInventory(context, cluster, self._record_storage_error, self.check_now)
+        self.scrubber = ChecksumScrubber(context, rng or random.Random())
         object_store = context.transfers.object_store
         self.store_sync = (
-            ObjectStoreSync(context, object_store, cluster, self.scrubber, self._fail) if object_store else None
+            ObjectStoreSync(context, object_store, cluster, self.scrubber, self._record_storage_error)
+            if object_store
+            else None
         )
         self.audit = BucketAudit(context, object_store, cluster) if object_store else None
-        self.orphans = NodeOrphans(context, cluster, self.inventory, self.audit)
+        self.orphans = NodeOrphanTracker(context, cluster, self.inventory, self.audit)
         #: Champion model of each config, as of the last check.
         self._champions: dict[str, str] = {}
-        self.replicator = Replicator(context, self.inventory, self.store_sync, self._fail)
+        self.replicator = Replicator(context, self.inventory, self.store_sync, self._record_storage_error)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -114,11 +116,11 @@ class StorageService:
 
     async def _fetch_for_client(self, digest: str) -> None:
         try:
-            artifact = await self._context.resolved(digest)
+            artifact = await self._context.resolve_file_holders(digest)
             if await self.inventory.make_room(digest, artifact.size_bytes):
                 await self._transfers.fetch_once(digest, artifact.size_bytes, artifact.holders, artifact.store_nodes)
         except (ReplicaError, BlobError, OSError) as error:
-            self._fail(str(error) or type(error).__name__)
+            self._record_storage_error(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)
 
     def check_now(self) -> None:
@@ -142,21 +144,21 @@ class StorageService:
     async def run(self) -> None:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._repeat(self._report))
-            group.create_task(self._repeat(self._check))
-            group.create_task(self._repeat(self.scrubber.read_all))
+            group.create_task(self._repeat_step_forever(self._report))
+            group.create_task(self._repeat_step_forever(self._check))
+            group.create_task(self._repeat_step_forever(self.scrubber.verify_all_files))
 
-    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+    async def _repeat_step_forever(self, step: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 await step()
             except (ReplicaError, BlobError, OSError) as error:
                 cause = diagnose_error(self._context.blobs.root, error) if isinstance(error, OSError) else error
-                self._fail(str(cause) or type(error).__name__)
+                self._record_storage_error(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", step.__name__.strip("_"), self._last_error)
                 await asyncio.sleep(self._context.options.storage_every_s)
 
-    def _fail(self, message: str) -> None:
+    def _record_storage_error(self, message: str) -> None:
         """Show an error in the storage status until a complete check succeeds."""
         self._last_error = message
         self._failed = True

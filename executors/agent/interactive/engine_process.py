@@ -1,4 +1,4 @@
-"""`GameProgram`: an engine process that evaluates positions while a user plays against a model."""
+"""`EngineProcess`: an engine process that evaluates positions while a user plays against a model."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.agent.interactive.stage_programs import in_place
+from executors.agent.interactive.stage_programs import template_without_tree_copy
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import protocol as engine_protocol
 from executors.engines.protocol import NoTurn, Turn
@@ -30,7 +30,7 @@ POLL_INTERVAL_S = 0.1
 MAX_CONSECUTIVE_MODEL_MOVES = 500
 
 
-class GameProgram:
+class EngineProcess:
     """An engine process that runs from construction until it is closed or has been idle for `idle_s`.
 
     Like a job, the engine runs under a shim, so it stops even if this process is killed. `play` and `turn` are
@@ -67,7 +67,12 @@ class GameProgram:
             place.mkdir(parents=True, mode=0o700)
             # A user is waiting for the responses, so run the engine at normal CPU priority.
             self._trial = Trial(
-                place, replace(in_place(program), nice=0), params, {"model": model}, config=config, grace_s=GRACE_S
+                place,
+                replace(template_without_tree_copy(program), nice=0),
+                params,
+                {"model": model},
+                config=config,
+                grace_s=GRACE_S,
             )
             self._pipes = place / "asked", place / "answered"
             for pipe in self._pipes:
@@ -113,8 +118,8 @@ class GameProgram:
             self._request_in_progress = True
             try:
                 deadline_s = self._clock() + RESPONSE_TIMEOUT_S
-                self._write(engine_protocol.encode_request(moves), deadline_s)
-                return engine_protocol.read(self._line(deadline_s))
+                self._write_to_engine(engine_protocol.encode_request(moves), deadline_s)
+                return engine_protocol.read(self._read_response_line(deadline_s))
             except NoTurn:
                 self.close()  # Later output could no longer be matched to a request.
                 raise
@@ -122,13 +127,13 @@ class GameProgram:
                 self.used_s = self._clock()
                 self._request_in_progress = False
 
-    def _write(self, data: bytes, until_s: float) -> None:
+    def _write_to_engine(self, data: bytes, until_s: float) -> None:
         while data:
             self._wait(until_s, self._writer)
             with contextlib.suppress(BlockingIOError):
                 data = data[os.write(self._writer, data) :]
 
-    def _line(self, until_s: float) -> bytes:
+    def _read_response_line(self, until_s: float) -> bytes:
         while b"\n" not in self._rest:
             if len(self._rest) > engine_protocol.MAX_BYTES:
                 raise NoTurn(f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB")
@@ -145,13 +150,13 @@ class GameProgram:
         ready = False
         while not ready:
             if self._over.is_set():
-                raise self._ended()
+                raise self._engine_exit_error()
             if self._clock() >= until_s:
                 raise NoTurn(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
             readers, writers = ([], [pipe]) if pipe == self._writer else ([pipe], [])
             ready = any(select.select(readers, writers, [], POLL_INTERVAL_S))
 
-    def _ended(self) -> NoTurn:
+    def _engine_exit_error(self) -> NoTurn:
         report = self._report
         if self._closed.is_set():
             return NoTurn("the engine was stopped; retry the request")

@@ -1,4 +1,4 @@
-"""`PlayedGames`: runs engine processes on this node for users who play against models.
+"""`PlayEnginePool`: runs engine processes on this node for users who play against models.
 
 The engines do not occupy a job slot. At most two run concurrently, and each stops after a period of inactivity.
 """
@@ -14,9 +14,9 @@ from pathlib import Path
 from msgspec import Struct, field
 
 from executors.agent.context import AgentContext
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.single_flight import SingleFlightCache
-from executors.agent.interactive.stage_programs import ProgramUnavailable, find, prepare_stage_program
+from executors.agent.interactive.stage_programs import ProgramUnavailable, find_stage_program, prepare_stage_program
 from executors.engines.protocol import NoTurn, Turn
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
@@ -35,7 +35,7 @@ class TooManyPlayRequests(Exception):  # noqa: N818 - an answer
 class _RunningEngine(Struct):
     """A running engine, the template and parameters that it was started with, and a lock that serializes requests."""
 
-    program: GameProgram
+    program: EngineProcess
     template: Template
     params: dict[str, str]
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -45,7 +45,7 @@ class _RunningEngine(Struct):
         return not self.turn.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
 
 
-class PlayedGames:
+class PlayEnginePool:
     """Manages the engines that users play against. Use it only from the agent's event loop."""
 
     def __init__(self, context: AgentContext) -> None:
@@ -74,21 +74,23 @@ class PlayedGames:
         request_key = model, player, moves
         if request_key not in self._answers and self._answers.waiting >= MAX_PENDING_REQUESTS:
             raise TooManyPlayRequests(f"too many pending move requests on this node (limit {MAX_PENDING_REQUESTS})")
-        turns = await self._answers.get(request_key, partial(self._play, *request_key), within_s)
+        turns = await self._answers.get(request_key, partial(self._request_engine_turn, *request_key), within_s)
         self._answers.forget(request_key)  # Do not cache: a different engine may serve the next identical request.
         return turns
 
-    async def _play(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
+    async def _request_engine_turn(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
         async with self._starting:
-            running = await self._program(model)
+            running = await self._get_or_start_engine(model)
         async with running.turn:
             return await asyncio.to_thread(running.program.play, moves, player)
 
-    async def _program(self, model: str) -> _RunningEngine:
+    async def _get_or_start_engine(self, model: str) -> _RunningEngine:
         """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayed."""
         context = self._context
         try:
-            stage_program = await context.read(lambda state: find(state, "play", "model", model, BUILT_IN))
+            stage_program = await context.read(
+                lambda state: find_stage_program(state, "play", "model", model, BUILT_IN)
+            )
             template, path = await prepare_stage_program(context, stage_program, model)
         except (ProgramUnavailable, ReplicaError) as error:
             raise NoTurn(str(error)) from error
@@ -104,7 +106,7 @@ class PlayedGames:
             raise NoTurn("this node is shutting down")
         work_dir = self._folder / str(next(self._numbers))
         program = await asyncio.to_thread(
-            GameProgram,
+            EngineProcess,
             work_dir,
             template,
             path,

@@ -1,4 +1,4 @@
-"""`ShownGames`: runs programs on this node that extract games from stored files, so that users can view them.
+"""`GameViewCache`: runs programs on this node that extract games from stored files, so that users can view them.
 
 The program is either built in or provided by the project. It receives only the file and the game number.
 """
@@ -15,7 +15,12 @@ from types import MappingProxyType
 
 from executors.agent.context import AgentContext
 from executors.agent.interactive.single_flight import SingleFlightCache
-from executors.agent.interactive.stage_programs import ProgramUnavailable, find, in_place, prepare_stage_program
+from executors.agent.interactive.stage_programs import (
+    ProgramUnavailable,
+    find_stage_program,
+    prepare_stage_program,
+    template_without_tree_copy,
+)
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import positions
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
@@ -29,15 +34,15 @@ PROGRAM_TIMEOUT_S, GRACE_S = 120.0, 2.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.show", "{games}", "{number}"))
 
 
-class NotShown(Exception):  # noqa: N818 - an answer
+class GameDisplayError(Exception):
     """A game cannot be shown. The message gives the reason."""
 
 
-class TooManyShowRequests(NotShown):
+class TooManyShowRequestsError(GameDisplayError):
     """This node has too many pending requests to show games. Retry later."""
 
 
-class ShownGames:
+class GameViewCache:
     """Extracts and caches games for viewing. Use it only from the agent's event loop."""
 
     def __init__(self, context: AgentContext) -> None:
@@ -61,18 +66,20 @@ class ShownGames:
         """
         game = digest, number
         if game not in self._games and self._games.waiting >= MAX_PENDING_REQUESTS:
-            raise TooManyShowRequests(
+            raise TooManyShowRequestsError(
                 f"too many pending requests to show games on this node (limit {MAX_PENDING_REQUESTS})"
             )
-        return await self._games.get(game, partial(self._read, digest, number), within_s)
+        return await self._games.get(game, partial(self._extract_game, digest, number), within_s)
 
-    async def _read(self, digest: str, number: int) -> tuple[Position, ...]:
+    async def _extract_game(self, digest: str, number: int) -> tuple[Position, ...]:
         context = self._context
         try:
-            stage_program = await context.read(lambda state: find(state, "show", "games", digest, BUILT_IN))
+            stage_program = await context.read(
+                lambda state: find_stage_program(state, "show", "games", digest, BUILT_IN)
+            )
             program, path = await prepare_stage_program(context, stage_program, digest)
         except (ProgramUnavailable, ReplicaError) as error:
-            raise NotShown(str(error)) from error
+            raise GameDisplayError(str(error)) from error
         work_dir = await self._work_dirs.get()
         try:
             # Use a separate thread, because jobs need the agent's disk threads.
@@ -100,18 +107,20 @@ def run(
     try:
         place.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}
-        trial = Trial(place, in_place(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S)
+        trial = Trial(
+            place, template_without_tree_copy(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S
+        )
         report = trial.run(stop_after_s=PROGRAM_TIMEOUT_S, interrupted=interrupted)
         if report.ended_by != "itself":
-            raise NotShown(f"the show program was stopped by {report.ended_by} after {report.seconds:.0f} s")
+            raise GameDisplayError(f"the show program was stopped by {report.ended_by} after {report.seconds:.0f} s")
         if report.exit_code:
-            raise NotShown(report.error)
+            raise GameDisplayError(report.error)
         stdout_path = trial.folder.path / "stdout.log"
         # The shim truncates a log that grows too long, and keeps a part of it in a second file.
         if stdout_path.stat().st_size > MAX_BYTES or stdout_path.with_name("stdout.log.1").exists():
-            raise NotShown(f"the show program printed more than {MAX_BYTES >> 20} MiB")
+            raise GameDisplayError(f"the show program printed more than {MAX_BYTES >> 20} MiB")
         return positions.read(stdout_path.read_bytes())
     except (TrialError, NoPositions, OSError) as error:
-        raise NotShown(str(error)) from error
+        raise GameDisplayError(str(error)) from error
     finally:
         shutil.rmtree(place, ignore_errors=True)

@@ -32,7 +32,7 @@ class SingleFlightCache(Generic[K, V]):
         Exceptions from `work` are propagated and not cached. Raises TimeoutError after `within_s`, but the computation
         continues.
         """
-        task = self._answers.pop(question, None) or self._begin(question, work)
+        task = self._answers.pop(question, None) or self._start_shared_task(question, work)
         self._answers[question] = task
         try:
             async with asyncio.timeout(within_s):
@@ -47,7 +47,7 @@ class SingleFlightCache(Generic[K, V]):
     def forget(self, question: K) -> None:
         self._answers.pop(question, None)
 
-    def _begin(self, question: K, work: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:
+    def _start_shared_task(self, question: K, work: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:
         task = asyncio.create_task(work(), name=f"answer {question}")
         # Retrieve the exception, or asyncio logs a warning if no caller awaits the task again.
         task.add_done_callback(lambda finished: finished.cancelled() or finished.exception())

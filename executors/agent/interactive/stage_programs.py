@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.context import AgentContext
-from executors.jobs.project_build import BuildFailed, in_tree
-from executors.storage.packed_tree import BadTree
+from executors.jobs.project_build import BuildFailed, template_in_built_tree
+from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobError
 from statemachine import queries
 from statemachine.queries import ResolvedInput
@@ -31,7 +31,7 @@ class ProgramUnavailable(Exception):  # noqa: N818 - an answer
     """A stage's program or its input file is not available. The message gives the reason."""
 
 
-class NotFetched(ProgramUnavailable):
+class FileFetchError(ProgramUnavailable):
     """A file could not be fetched or stored on this node. The failure may be transient."""
 
 
@@ -48,28 +48,30 @@ class StageProgram(Struct, frozen=True):
     packed: ResolvedInput | None = None
 
 
-def find(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
+def find_stage_program(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
     """Return the program that runs a stage on a file, or `built_in` if the file's config does not define the stage."""
-    config_name = _config_for(state, digest)
-    file, config = queries.resolve(state, kind, digest), state.config(config_name)
+    config_name = _config_for_file(state, digest)
+    file, config = queries.resolve_input(state, kind, digest), state.config(config_name)
     stage_settings: Stage | None = getattr(config, stage, None)
     if stage_settings is None:
         # An experiment branch plays the same game as its parent config.
         params = {} if config is None else {k: v for k, v in config.initial.params.items() if k == CONFIG}
         return StageProgram(stage, file, config_name, built_in, params)
     program = state.template(stage_settings.template)
-    version = project_versions.of_job(state, program, project_versions.selected_for(state, program, config_name))
-    packed = queries.resolve(state, "project", version.digest) if version is not None else None
+    version = project_versions.job_version_record(
+        state, program, project_versions.version_for_new_job(state, program, config_name)
+    )
+    packed = queries.resolve_input(state, "project", version.digest) if version is not None else None
     return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed)
 
 
-def _config_for(state: State, digest: str) -> str:
+def _config_for_file(state: State, digest: str) -> str:
     """Return the config whose programs read a file. A finished branch has no settings, so its parent's apply."""
     key = (state.models.get(digest) or state.artifacts[digest]).config
-    return key if state.config(key) is not None else state.index.game_of(key)
+    return key if state.config(key) is not None else state.index.root_config(key)
 
 
-def with_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
+def program_for_code_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
     """Return the stage's program in the code version whose digest starts with `digest_prefix`. Raises NoProgram."""
     project = (
         state.project(stage_program.program.project)
@@ -83,7 +85,7 @@ def with_version(state: State, stage_program: StageProgram, digest_prefix: str) 
     )
     if version is None:
         raise ProgramUnavailable(f"version {digest_prefix} of the project is no longer available")
-    return replace(stage_program, version=version, packed=queries.resolve(state, "project", version.digest))
+    return replace(stage_program, version=version, packed=queries.resolve_input(state, "project", version.digest))
 
 
 async def prepare_stage_program(
@@ -91,16 +93,16 @@ async def prepare_stage_program(
 ) -> tuple[Template, Path]:
     """Fetch the input file and build the project. Return the template and the file path. Raises NoProgram."""
     try:
-        path = await context.on_disk(context.blobs.touch, digest)
-        path = path or await context.transfers.fetch(stage_program.file, partial(context.resolved, digest))
-        return await _program(context, stage_program), path
-    except (BuildFailed, BadTree) as error:
+        path = await context.run_in_disk_pool(context.blobs.touch, digest)
+        path = path or await context.transfers.fetch(stage_program.file, partial(context.resolve_file_holders, digest))
+        return await _prepare_stage_template(context, stage_program), path
+    except (BuildFailed, TreeArchiveError) as error:
         raise ProgramUnavailable(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
-        raise NotFetched(str(error)) from error
+        raise FileFetchError(str(error)) from error
 
 
-async def _program(context: AgentContext, stage_program: StageProgram) -> Template:
+async def _prepare_stage_template(context: AgentContext, stage_program: StageProgram) -> Template:
     program, packed, projects = stage_program.program, stage_program.packed, context.projects
     if program is None:
         raise ProgramUnavailable(
@@ -113,12 +115,12 @@ async def _program(context: AgentContext, stage_program: StageProgram) -> Templa
         raise ProgramUnavailable(
             f"project {program.project} has no code version; add one with `ringrift-node workload update`"
         )
-    resolve_holders = partial(context.resolved, packed.digest)
+    resolve_holders = partial(context.resolve_file_holders, packed.digest)
     tree = await projects.tree(stage_program.version, partial(context.transfers.fetch, packed, resolve_holders))
-    return in_tree(program, stage_program.version, tree)
+    return template_in_built_tree(program, stage_program.version, tree)
 
 
-def in_place(program: Template) -> Template:
+def template_without_tree_copy(program: Template) -> Template:
     """Return a template that uses the project's files directly, since a read-only program needs no copy of them."""
     if not program.tree:
         return program

@@ -22,8 +22,8 @@ from executors.process.control import ProcessIdentity
 from executors.results import collect
 from executors.results.outcome import Failure, Success, is_inside_out_dir
 from executors.results.progress import ProgressReader
-from executors.storage.file_copies import NotInstalled
-from executors.text.files import BadText
+from executors.storage.file_copies import ProgramNotInstalled
+from executors.text.files import InvalidTextError
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
 from statemachine.queries import Assignment, ResolvedInput
@@ -67,7 +67,7 @@ class Trial:
         self._template = template
         try:
             self._secrets = read_secrets(program_env_file) if program_env_file is not None else {}
-        except BadText as error:
+        except InvalidTextError as error:
             raise TrialError(str(error)) from error
         self._grace_s = template.grace_ms / 1000 or grace_s
         # The work ID determines the random seed. Include the config, so that configs get different initial models.
@@ -85,7 +85,7 @@ class Trial:
             paths = self.folder.prepare(Assignment(job, self._work, template, resolved, 0), inputs, template, program)
             self.rendered = templates.render(template, spec, job, paths, program.environ)
             self.folder.populate(inputs, template)
-        except (TemplateError, BadInputName, NotInstalled, OSError) as error:
+        except (TemplateError, BadInputName, ProgramNotInstalled, OSError) as error:
             raise TrialError(str(error)) from error
 
     @property
@@ -113,57 +113,59 @@ class Trial:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
         start_s = time.monotonic()
         try:
-            process = shim_client.start(self.folder.path, order, shim.boot_s() + LEASE_S, boot_id, self._secrets)
+            process = shim_client.start(
+                self.folder.path, order, shim.seconds_since_boot() + LEASE_S, boot_id, self._secrets
+            )
         except OSError as error:
             raise TrialError(f"cannot start the job's shim process: {error}") from error
         self._process = process
         renewed_s = start_s
         reader = ProgressReader.of(self.folder.path, self._template)
         last_progress, stop_cause, stop_requested_s = None, "", 0.0
-        while process_control.alive(process, boot_id):
+        while process_control.is_process_alive(process, boot_id):
             now = time.monotonic()
             if now - renewed_s >= RENEW_S:
-                shim_client.renew(self.folder.path, shim.boot_s() + LEASE_S)
+                shim_client.renew_lease(self.folder.path, shim.seconds_since_boot() + LEASE_S)
                 renewed_s = now
             if not stop_cause and (interrupted() or (stop_after_s and now - start_s >= stop_after_s)):
                 stop_cause, stop_requested_s = "asked", now
-                process_control.stop(process, boot_id)
+                process_control.request_graceful_stop(process, boot_id)
             if new_progress := self.folder.progress(reader):
                 last_progress = new_progress
                 on_progress(new_progress)
-            process_control.reap(process.pid)
+            process_control.reap_child(process.pid)
             time.sleep(POLL_INTERVAL_S)  # Progress is written to files, so it must be polled.
         ended_s = time.monotonic()
         last_progress = self.folder.progress(reader) or last_progress
-        return self._report(
+        return self._build_trial_report(
             stop_cause, ended_s - start_s, last_progress, ended_s - stop_requested_s if stop_requested_s else 0.0
         )
 
     def kill(self) -> None:
         """Kill the program without waiting for it to exit. Thread-safe."""
         if self._process is not None:
-            process_control.kill(self._process, host.boot_id())
+            process_control.request_job_kill(self._process, host.boot_id())
 
-    def _report(self, cause: str, seconds: float, progress: Progress | None, stop_seconds: float) -> Report:
+    def _build_trial_report(self, cause: str, seconds: float, progress: Progress | None, stop_seconds: float) -> Report:
         path, template = self.folder.path, self._template
-        collect.end_leftovers(path, host.boot_id())
-        verdict = collect.judge_job(
+        collect.kill_leftover_processes(path, host.boot_id())
+        verdict = collect.determine_job_outcome(
             self.folder, self._work, template, cause, lambda: collect.run_result_command(path, template.result)
         )
-        exit_record = shim_client.exit_record(self.folder.path)
+        exit_record = shim_client.read_exit_record(self.folder.path)
         report = Report(
             argv=self.rendered.argv,
             cwd=self.rendered.cwd,
             env=self.env,
             verdict="failed",
             exit_code=verdict.exit_code,
-            ended_by=_ended_by(exit_record),
+            ended_by=_exit_cause(exit_record),
             seconds=round(seconds, 2),
             progress=progress,
             stop_seconds=round(stop_seconds, 2),
         )
         if isinstance(verdict, Success):
-            outputs, missing = self._outputs(verdict)
+            outputs, missing = self._describe_outputs(verdict)
             if not missing:
                 outcome, counts = "stopped" if verdict.stopped else "completed", verdict.counts
                 return replace(
@@ -177,7 +179,7 @@ class Trial:
             verdict = Failure("no_output", missing, verdict.exit_code)
         return replace(report, error_class=verdict.error_class, error=verdict.error)
 
-    def _outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
+    def _describe_outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
         outputs = []
         for output in success.outputs:
             path = self.folder.output(output.path) if is_inside_out_dir(output.path) else None
@@ -187,7 +189,7 @@ class Trial:
         return tuple(outputs), ""
 
 
-def _ended_by(exit_record: shim_client.ExitRecord | None) -> str:
+def _exit_cause(exit_record: shim_client.ExitRecord | None) -> str:
     if exit_record is None:
         return "a signal of another program to its shim"
     if exit_record.signal:

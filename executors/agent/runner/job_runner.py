@@ -22,23 +22,28 @@ from dataclasses import replace
 import msgspec
 
 from executors.agent.context import AgentContext
-from executors.agent.reconcile import LocalJob, Phase
+from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.runner.restart_policy import with_restart_count
 from executors.agent.runner.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.losses import record_losses
-from executors.agent.runner.steps.orders import Cancelled, Orders
+from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
 from executors.agent.runner.steps.players import prepare_players
 from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
-from executors.agent.runner.steps.progress import ProgressReports
+from executors.agent.runner.steps.progress import JobProgressTracker
 from executors.agent.runner.steps.project import prepare_project
-from executors.agent.runner.steps.restarts import confirm_restart, restart, wait_for_restart
-from executors.agent.runner.steps.results import collect, judge, publish, reject_duplicate_games
-from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestarts, NotStarted, PreparedJob
+from executors.agent.runner.steps.restarts import confirm_restart, schedule_local_restart, wait_for_restart
+from executors.agent.runner.steps.results import (
+    collect_job_outputs,
+    publish_job_result,
+    reject_duplicate_games,
+    set_job_outcome,
+)
+from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.state_db import JobRecord
 from executors.backoff import Backoff
-from executors.jobs.job_dir import Checkpoint, JobDir
+from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
 from executors.results.outcome import Failure, may_be_gpu_fault
 from executors.tracking.recorder import LossRecorder
@@ -72,13 +77,13 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
 )
 #: Steps that run in order after the job process has exited.
 POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] = (
-    collect,
+    collect_job_outputs,
     record_losses,
-    judge,
-    restart,
+    set_job_outcome,
+    schedule_local_restart,
     save_after_failure,
     reject_duplicate_games,
-    publish,
+    publish_job_result,
 )
 
 
@@ -89,13 +94,13 @@ class JobRunner:
         self.context = context
         self.assignment = assignment
         self.job = assignment.job
-        self.checkpoint = Checkpoint(context.data_dir, self.job.work, context.blobs)
-        self.phase = Phase.PREPARING
+        self.checkpoint = CheckpointDirectory(context.data_dir, self.job.work, context.blobs)
+        self.phase = LocalJobPhase.PREPARING
         self.process: ProcessIdentity | None = None
         #: Time at which the job process was first started.
         self.started_at_s = 0.0
-        self.orders = Orders()
-        self.restarts = LocalRestarts()
+        self.orders = JobStopRequests()
+        self.restarts = LocalRestartState()
         #: Whether an internal error of the agent has been reported as this job's failure.
         self.fault_reported = False
         #: Error class of the job's failure, or empty if the job did not fail.
@@ -108,7 +113,7 @@ class JobRunner:
     def use_job_dir(self) -> None:
         """Switch to the job directory of the latest start. Each restart has its own directory."""
         self.folder = JobDir(self.context.data_dir, *self.key, self.job.work, self.restarts.begun)
-        self.progress = ProgressReports(self.folder, self.assignment.template)
+        self.progress = JobProgressTracker(self.folder, self.assignment.template)
         self.losses = LossRecorder.of(self.context.data_dir, self.folder, self.assignment)
 
     @classmethod
@@ -120,26 +125,26 @@ class JobRunner:
         runner = cls(context, _decode_assignment(record.assignment))
         runner.started_at_s, runner.orders.stop_cause = record.started_at_s, record.stop_cause
         failure = _decode_failure(record.failure) if record.failure else None
-        runner.restarts = LocalRestarts(record.restarts, failure, record.due_s)
+        runner.restarts = LocalRestartState(record.restarts, failure, record.due_s)
         runner.use_job_dir()
-        if record.reported or record.due_s:
-            runner.phase = Phase.REPORTED if record.reported else Phase.WAITING
+        if record.mark_job_reported or record.due_s:
+            runner.phase = LocalJobPhase.REPORTED if record.mark_job_reported else LocalJobPhase.WAITING
             return runner
         driver, path = context.driver, runner.folder.path
         runner.process = await driver.find(path, record.process)
         if runner.process is None:
-            runner.phase = Phase.ENDED
+            runner.phase = LocalJobPhase.ENDED
             if record.process.pid == 0 and not await driver.has_ended(path):
                 await driver.end_leftovers(path)
                 if runner.restarts.failure is None:
                     return None
-                runner.phase = Phase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
+                runner.phase = LocalJobPhase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
             return runner
         if record.process.pid == 0:
             context.state_db.handle(*runner.key, runner.process)
-        runner.phase = Phase.RUNNING
+        runner.phase = LocalJobPhase.RUNNING
         if record.stop_cause:
-            runner.phase = Phase.STOPPING
+            runner.phase = LocalJobPhase.STOPPING
             runner.orders.stop_by_s = context.clock.boot_s() + runner.grace_s
             driver.stop(path, runner.process)  # The earlier node process may have died before sending the signal.
         return runner
@@ -172,9 +177,9 @@ class JobRunner:
 
     @property
     def is_alive(self) -> bool:
-        return self.phase in (Phase.RUNNING, Phase.STOPPING)
+        return self.phase in (LocalJobPhase.RUNNING, LocalJobPhase.STOPPING)
 
-    def local_job(self) -> LocalJob:
+    def local_job_state(self) -> LocalJob:
         """Return the job's local state, which `reconcile` compares with the cluster's assignments."""
         return LocalJob(
             *self.key,
@@ -193,7 +198,7 @@ class JobRunner:
     def stop(self, cause: str) -> None:
         """Stop the job process gracefully. `cause` is `asked` or `timeout`."""
         self.orders.stop_cause = cause
-        self.phase = Phase.STOPPING
+        self.phase = LocalJobPhase.STOPPING
         self.orders.stop_by_s = self.context.clock.boot_s() + self.grace_s
         self.context.note(lambda job, fence: self.context.state_db.stopping(job, fence, cause), self.key)
         if self.process is not None:
@@ -209,7 +214,7 @@ class JobRunner:
             driver = self.context.driver
             (driver.force_kill if is_repeated else driver.kill)(self.folder.path, self.process)
 
-    def disown(self) -> None:
+    def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
         self.orders.disowned = True
         self.orders.interrupt()
@@ -241,19 +246,19 @@ class JobRunner:
     async def run(self) -> None:
         """Run the job from its current phase until the cluster has acknowledged its result."""
         while True:
-            if self.phase is Phase.WAITING:
+            if self.phase is LocalJobPhase.WAITING:
                 await wait_for_restart(self)
-            if self.phase is Phase.PREPARING:
+            if self.phase is LocalJobPhase.PREPARING:
                 try:
-                    with self.context.blobs.pinned(self._files_in_use()):
+                    with self.context.blobs.pin_files(self._files_in_use()):
                         await self._start()
-                except (Cancelled, NotStarted) as reason:
+                except (JobPreparationCancelled, JobStartError) as reason:
                     await self._report_not_started(reason)
                     return
             if self.is_alive:
                 await self._wait_for_end()
-            end = await self._finish()
-            if self.phase is not Phase.WAITING:
+            end = await self._run_post_run_steps()
+            if self.phase is not LocalJobPhase.WAITING:
                 await self.close(self._failure_report(end.failure) if end.failure else end.report)
                 return
 
@@ -269,14 +274,14 @@ class JobRunner:
                 await step(self, prepared)
                 self.orders.check()
         except OSError as error:
-            raise NotStarted("infrastructure", f"cannot store the job's inputs: {error}") from error
+            raise JobStartError("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)
 
-    async def _finish(self) -> JobOutcome:
+    async def _run_post_run_steps(self) -> JobOutcome:
         """Run the `POST_RUN_STEPS` steps and return the outcome. If a restart is scheduled, the phase becomes
         `WAITING`.
         """
-        self.phase = Phase.ENDED
+        self.phase = LocalJobPhase.ENDED
         self.context.wake()
         end = JobOutcome()
         for step in POST_RUN_STEPS:
@@ -291,12 +296,12 @@ class JobRunner:
             command = ReportJob(*self.key, Actual.STARTING, self.context.clock.wall_ms())
             self._starting_report = asyncio.ensure_future(self.report(command))
 
-    async def _report_not_started(self, reason: Cancelled | NotStarted) -> None:
+    async def _report_not_started(self, reason: JobPreparationCancelled | JobStartError) -> None:
         """Release a job that never ran. If the job ran before or could not be started, report it as failed."""
-        self.phase = Phase.ENDED
+        self.phase = LocalJobPhase.ENDED
         if self.restarts.failure is not None and not self.orders.disowned:
             await save_checkpoint(self)
-        if isinstance(reason, NotStarted):
+        if isinstance(reason, JobStartError):
             await self.close(self._failure_report(reason.failure))
         elif self.restarts.failure is None:
             await self.close(ReleaseJob(*self.key, self.orders.cancel_reason[:MAX_REASON]))
@@ -320,11 +325,11 @@ class JobRunner:
     async def close(self, command: Command | None) -> None:
         """Report the job's result, unless the job is no longer assigned to this node, and clean up."""
         context = self.context
-        self.phase = Phase.ENDED
+        self.phase = LocalJobPhase.ENDED
         if self._starting_report is not None:
             self._starting_report.cancel()
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
-        with context.blobs.pinned(outputs):
+        with context.blobs.pin_files(outputs):
             result = await self.report(command) if command is not None and not self.orders.disowned else None
             if isinstance(result, Rejected) and isinstance(command, CompleteJob) and result.code not in _SETTLED:
                 # The cluster rejected the result itself. Report a failure, so that the job is not retried indefinitely.
@@ -334,7 +339,7 @@ class JobRunner:
                 )
                 await self.close(self._failure_report(failure))
                 return
-            published = _is_published(command, result)
+            published = _is_result_accepted(command, result)
             if published:
                 context.completed += 1
                 context.made(outputs)
@@ -345,14 +350,14 @@ class JobRunner:
             self.error_class = command.error_class
             self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
             context.failed += command.error_class != "stopped"
-        context.note(context.state_db.reported, self.key)
+        context.note(context.state_db.mark_job_reported, self.key)
         await context.driver.clear(self.folder, checkpoint=self.job.work if published else "")
-        self.phase = Phase.REPORTED
+        self.phase = LocalJobPhase.REPORTED
         context.wake()
 
     async def report(self, command: Command) -> Result | None:
         """Propose a command, retrying until the cluster responds. Return None if the job is no longer assigned here."""
-        pauses = Backoff(0.1, 5.0).pauses()
+        pauses = Backoff(0.1, 5.0).retry_delays()
         while not self.orders.disowned:
             try:
                 (result,) = await self.context.propose([command])
@@ -362,7 +367,7 @@ class JobRunner:
                 await asyncio.sleep(pause_s)
                 continue
             if isinstance(result, Rejected) and result.code == Code.STALE_FENCE:
-                self.disown()
+                self.kill_unassigned_job()
             return result
         return None
 
@@ -372,7 +377,7 @@ class JobRunner:
         return failure.command(self.job, self.context.clock.wall_ms())
 
 
-def _is_published(command: Command | None, result: Result | None) -> bool:
+def _is_result_accepted(command: Command | None, result: Result | None) -> bool:
     """Return whether the cluster accepted the job's result. It does not if the work item had already finished."""
     if not isinstance(command, CompleteJob) or not isinstance(result, Done):
         return False

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from executors.agent.context import AgentContext
-from executors.agent.node_facts import NodeFacts
-from executors.agent.reconcile import OVERDUE_S, Action, ActionKind, Phase, StartLimits
+from executors.agent.node_facts import NodeFactsCollector
+from executors.agent.reconcile import OVERDUE_S, ActionKind, JobAction, JobStartLimiter, LocalJobPhase
 from executors.agent.runner.job_runner import JobRunner
 from executors.results.outcome import Failure
 from statemachine.commands import Command
@@ -24,10 +24,12 @@ from statemachine.schema.jobs import Desired
 log = logging.getLogger(__name__)
 
 
-class JobRunners(dict[tuple[str, int], JobRunner]):
+class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
     """Job runners by (job ID, fencing token). They are started and stopped as each reconciliation pass plans."""
 
-    def __init__(self, context: AgentContext, node: NodeFacts, limits: StartLimits, halt: asyncio.Event) -> None:
+    def __init__(
+        self, context: AgentContext, node: NodeFactsCollector, limits: JobStartLimiter, halt: asyncio.Event
+    ) -> None:
         super().__init__()
         self.context = context
         self.node = node
@@ -55,12 +57,12 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
                 continue
             self[runner.key] = runner
         for runner in self.values():
-            if runner.phase is not Phase.REPORTED:
+            if runner.phase is not LocalJobPhase.REPORTED:
                 self._start(runner, runner.run())
         if self:
             log.info("event=adopted jobs=%d", len(self))
 
-    def perform(self, action: Action, assignment: Assignment | None) -> None:
+    def perform_action(self, action: JobAction, assignment: Assignment | None) -> None:
         key = (action.job, action.fence)
         runner = self.get(key)
         if action.kind is ActionKind.START and assignment is not None:
@@ -86,14 +88,14 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
         elif action.kind is ActionKind.KILL and key in self.assigned:
             runner.kill()
         else:
-            runner.disown()
+            runner.kill_unassigned_job()
 
     def _start(self, runner: JobRunner, steps: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(steps, name=f"job {runner.job.job}")
         self.tasks[runner.key] = task
-        task.add_done_callback(partial(self._job_ended, runner))
+        task.add_done_callback(partial(self._on_runner_done, runner))
 
-    def _job_ended(self, runner: JobRunner, task: asyncio.Task[None]) -> None:
+    def _on_runner_done(self, runner: JobRunner, task: asyncio.Task[None]) -> None:
         """Handle a finished runner task. Log an unexpected exception and report it as the failure of that job only."""
         self.tasks.pop(runner.key, None)
         self.context.wake()
@@ -106,10 +108,10 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
             fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
             self._start(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
 
-    def forget_settled(self, assigned: Collection[tuple[str, int]]) -> None:
+    def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
         """Remove the runners of jobs that the cluster state shows as finished."""
         for key, runner in list(self.items()):
-            if runner.phase is Phase.REPORTED and key not in assigned and key not in self.tasks:
+            if runner.phase is LocalJobPhase.REPORTED and key not in assigned and key not in self.tasks:
                 del self[key]
                 template, succeeded = runner.assignment.work.spec.template, not runner.error_class
                 self.node.suspects.ended(
@@ -123,7 +125,7 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
         shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
         self.node.ended(set(gpus) - shared)
 
-    def held_gpus(self) -> dict[str, list[str]]:
+    def job_ids_by_gpu(self) -> dict[str, list[str]]:
         """Return the IDs of the jobs on each GPU that is in use."""
         jobs_by_gpu: dict[str, list[str]] = {}
         for runner in self.values():
@@ -131,7 +133,7 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
                 jobs_by_gpu.setdefault(uuid, []).append(runner.job.job)
         return jobs_by_gpu
 
-    def renewable(self) -> list[JobRunner]:
+    def runners_with_renewable_leases(self) -> list[JobRunner]:
         """Return the running jobs that were still assigned to this node in the last view of the cluster state."""
         return [
             runner
@@ -141,14 +143,14 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
 
     def versions(self) -> set[str]:
         """Return the code versions that unfinished jobs use."""
-        open_jobs = (runner for runner in self.values() if runner.phase is not Phase.REPORTED)
+        open_jobs = (runner for runner in self.values() if runner.phase is not LocalJobPhase.REPORTED)
         return {runner.job.version for runner in open_jobs if runner.job.version}
 
     def stop_all(self, reason: str) -> None:
         for runner in list(self.values()):
-            if runner.phase in (Phase.PREPARING, Phase.WAITING) and not runner.orders.release_reason:
+            if runner.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING) and not runner.orders.release_reason:
                 runner.release(reason)
-            elif runner.phase is Phase.RUNNING:
+            elif runner.phase is LocalJobPhase.RUNNING:
                 runner.stop("asked")
             if self.context.notice and (left_s := self.context.options.notice.left_s) is not None:
                 # Reserve half of the remaining time for sending the checkpoint to another node.

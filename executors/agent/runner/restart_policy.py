@@ -35,12 +35,12 @@ NON_RESTARTABLE_ERRORS = {
 }
 
 
-class NoRestart(Exception):  # noqa: N818
+class RestartDenied(Exception):  # noqa: N818
     """A failed job process must not be restarted. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
-class FailedProgram:
+class ProcessFailureDetails:
     """The circumstances of a failed job process. Times are in seconds since boot."""
 
     error_class: str
@@ -56,25 +56,25 @@ class FailedProgram:
     limit_s: float = 0.0
 
 
-def restart_delay_s(policy: Restart, failed: FailedProgram, now_s: float, draw: float) -> float:
+def restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s: float, draw: float) -> float:
     """Return the seconds to wait before restarting a failed process. `draw` is random in [0, 1]. Raises NoRestart."""
     if not policy.attempts:
-        raise NoRestart("the template does not enable restarts")
+        raise RestartDenied("the template does not enable restarts")
     if not failed.by_itself:
-        raise NoRestart("the job was stopped on request")
+        raise RestartDenied("the job was stopped on request")
     if not failed.gone:
-        raise NoRestart("some of the job's processes survived SIGKILL")
+        raise RestartDenied("some of the job's processes survived SIGKILL")
     if failed.error_class in NON_RESTARTABLE_ERRORS:
-        raise NoRestart(f"{failed.error_class}: {NON_RESTARTABLE_ERRORS[failed.error_class]}")
+        raise RestartDenied(f"{failed.error_class}: {NON_RESTARTABLE_ERRORS[failed.error_class]}")
     if failed.error_class not in policy.on:
-        raise NoRestart(f"the template does not enable restarts for error class {failed.error_class}")
+        raise RestartDenied(f"the template does not enable restarts for error class {failed.error_class}")
     if failed.restarts >= policy.attempts:
-        raise NoRestart(f"the template's restart limit was reached (restarts: {failed.restarts})")
+        raise RestartDenied(f"the template's restart limit was reached (restarts: {failed.restarts})")
     if now_s >= failed.lease_ends_s:
-        raise NoRestart("the job's lease has expired")
+        raise RestartDenied("the job's lease has expired")
     delay_s = backoff_s(policy, failed.restarts, draw)
     if failed.limit_s and now_s + delay_s >= failed.limit_s:
-        raise NoRestart("the job would time out before the restart")
+        raise RestartDenied("the job would time out before the restart")
     return delay_s
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @contextlib.asynccontextmanager
-async def agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
+async def ssh_agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
     """Yield the SSH agent's keys, which are usable until the context exits. An unresponsive agent has no keys."""
     import asyncssh
 
@@ -48,7 +48,7 @@ def load_key_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[C
     if data.startswith(b"PuTTY-User-Key-File"):
         raise ValueError(f"{path} is a PuTTY key; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
-    return [text_files.decode(data).encode() if text_files.has_byte_order_mark(data) else str(path)]
+    return [text_files.decode_text(data).encode() if text_files.has_byte_order_mark(data) else str(path)]
 
 
 def ordered_keys(

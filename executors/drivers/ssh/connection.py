@@ -26,7 +26,7 @@ from executors.drivers.ssh.login import (
     CONNECT_TIMEOUT_S,
     HostUnreachable,
     SshTarget,
-    connection_errors,
+    connection_error_types,
     error_message,
     log_in,
 )
@@ -92,7 +92,7 @@ class SshConnection:
         self._stderr = b""
         #: The reason that the connection was closed. Empty while it is open.
         self.broken = ""
-        self._tasks = [asyncio.create_task(self._listen()), asyncio.create_task(self._read_stderr())]
+        self._tasks = [asyncio.create_task(self._read_response_frames()), asyncio.create_task(self._read_stderr())]
 
     @classmethod
     async def open(cls, target: SshTarget) -> SshConnection:
@@ -103,11 +103,11 @@ class SshConnection:
                 command = f"exec {shlex.quote(target.python)} -X utf8 -I -S -c {shlex.quote(_LOADER_COMMAND)}"
                 process = await connection.create_process(command, encoding=None)
                 with contextlib.suppress(BrokenPipeError):  # Python already exited; stderr has the reason.
-                    process.stdin.write(_bootstrap(target.root))
-                await _await_hello(process)
+                    process.stdin.write(_build_bootstrap_payload(target.root))
+                await _await_handshake(process)
         except BaseException as error:
             connection.abort()
-            if isinstance(error, connection_errors()):
+            if isinstance(error, connection_error_types()):
                 raise HostUnreachable(f"{target.user}@{target.address}: {error_message(error)}") from error
             raise
         return cls(connection, process)
@@ -122,13 +122,13 @@ class SshConnection:
         try:
             async with asyncio.timeout(within_s):
                 async with self._write_lock:
-                    self._process.stdin.write(frames.frame({"id": request_id, "op": op, **fields}, body))
+                    self._process.stdin.write(frames.encode_frame({"id": request_id, "op": op, **fields}, body))
                     await self._process.stdin.drain()
                 header, data = await response
         except TimeoutError:
             self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
             raise HostUnreachable(self.broken) from None
-        except connection_errors() as error:
+        except connection_error_types() as error:
             self.abort(error_message(error))
             raise HostUnreachable(self.broken) from error
         finally:
@@ -155,10 +155,10 @@ class SshConnection:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        with contextlib.suppress(*connection_errors()):
+        with contextlib.suppress(*connection_error_types()):
             await self._connection.wait_closed()
 
-    async def _listen(self) -> None:
+    async def _read_response_frames(self) -> None:
         stream, lengths = self._process.stdout, frames.LENGTHS
         try:
             while True:
@@ -171,18 +171,18 @@ class SshConnection:
                 response = self._pending_responses.get(header.pop("id"))
                 if response is not None and not response.done():
                     response.set_result((header, body))
-        except connection_errors() as error:
+        except connection_error_types() as error:
             last_stderr_line = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
             self.abort(f"the connection was lost: {last_stderr_line or error_message(error)}"[:500])
 
     async def _read_stderr(self) -> None:
         """Buffer the last part of stderr for use in error messages."""
-        with contextlib.suppress(*connection_errors()):
+        with contextlib.suppress(*connection_error_types()):
             while data := await self._process.stderr.read(4096):
                 self._stderr = (self._stderr + data)[-2048:]
 
 
-def _bootstrap(root: str) -> bytes:
+def _build_bootstrap_payload(root: str) -> bytes:
     files = remote_module_sources()
     digest = hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()[:32]
     payload = json.dumps({"root": root, "digest": digest, "files": files}).encode()
@@ -201,7 +201,7 @@ def remote_module_sources() -> Mapping[str, str]:
     return {**{f"{package}/__init__.py": "" for package in sorted(packages)}, **texts}
 
 
-async def _await_hello(process: asyncssh.SSHClientProcess[bytes]) -> None:
+async def _await_handshake(process: asyncssh.SSHClientProcess[bytes]) -> None:
     """Discard login output until the server program sends its handshake. Raises HostUnreachable."""
     received = b""
     while not received.endswith(frames.HELLO):
@@ -253,7 +253,10 @@ async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshC
                 await link.close()
             limits.backoff.failed(name)
             log.warning(
-                "event=host_unreachable host=%s retry_s=%.1f error=%s", name, limits.backoff.wait_s(name), error
+                "event=host_unreachable host=%s retry_s=%.1f error=%s",
+                name,
+                limits.backoff.remaining_backoff_s(name),
+                error,
             )
             raise error if isinstance(error, HostUnreachable) else HostUnreachable(str(error)) from error
     log.info("event=host_reached host=%s python=%s", name, hello["version"])
@@ -297,7 +300,7 @@ class ReconnectingConnection:
             try:
                 link, hello = await connect(name, target, limits)
             except HostUnreachable:
-                await asyncio.sleep(limits.backoff.wait_s(name))
+                await asyncio.sleep(limits.backoff.remaining_backoff_s(name))
                 continue
             return cls(name, target, limits, link, hello)
 
@@ -325,7 +328,7 @@ class ReconnectingConnection:
             log.warning("event=host_lost host=%s error=%s", self.name, error)
             self._limits.backoff.failed(self.name)
             await link.close()
-        await asyncio.sleep(self._limits.backoff.wait_s(self.name))
+        await asyncio.sleep(self._limits.backoff.remaining_backoff_s(self.name))
 
     def end(self) -> None:
         """Stop reconnecting, so that current and future calls fail instead of waiting for a connection."""
@@ -345,12 +348,12 @@ class ReconnectingConnection:
         self._last_response_s = now
         #: A lower bound on the host's clock minus the local clock.
         self._clock_offset_s = float(response["boot_s"]) - now
-        self.disk = host.Disk(*response["disk"])
+        self.disk = host.DiskSpace(*response["disk"])
 
     def reached(self) -> bool:
         return self._link is not None and self._limits.clock.boot_s() - self._last_response_s < REACHABLE_WINDOW_S
 
-    def host_time(self, at_s: float) -> float:
+    def to_host_clock(self, at_s: float) -> float:
         """Convert a local boot time to the host's clock. The result may be slightly early, but is never late."""
         return at_s + self._clock_offset_s
 

@@ -22,22 +22,22 @@ import msgspec
 from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SshConnection, SshLimits
 from executors.drivers.ssh.files import FileTransfer, output_pattern, result_output_globs, validate_output_path
 from executors.drivers.ssh.login import HostUnreachable, SshTarget
-from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, Superseded
+from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, HostClaimedByOtherAgent
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
-from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, file_name
+from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, id_to_file_name
 from executors.machine import host
-from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, placeholder_gpu
+from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, GpuScanResult, placeholder_gpu
 from executors.process import shim
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
 from executors.results import collect
-from executors.results.collect import NoResult
-from executors.storage.file_copies import NotInstalled
-from executors.threads import on_thread
+from executors.results.collect import NoUsableResult
+from executors.storage.file_copies import ProgramNotInstalled
+from executors.threads import run_in_thread_pool
 from statemachine.settings.templates import Template
-from statemachine.types import Gpu, is_name
+from statemachine.types import Gpu, is_valid_id
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ class RunningJob:
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
+def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> GpuScanResult:
     """Parse the output of nvidia-smi, which has one GPU per line. Other lines are ignored.
 
     `machine_bytes` is the host's system memory, which some GPUs share. GPUs in `known` that are missing from the output
@@ -77,7 +77,7 @@ def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -
     gpus, readings, driver = [], {}, ""
     for line in text.splitlines():
         uuid, *rest = [field.strip() for field in line.split(",")]
-        if len(rest) != 6 or not uuid or not is_name(uuid):
+        if len(rest) != 6 or not uuid or not is_valid_id(uuid):
             continue
         name, total, used, busy, temperature, driver = rest
         dedicated_bytes = _int_or_zero(total) << 20
@@ -101,7 +101,7 @@ def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -
     ]
     if not gpus and first_line not in ("", NO_DEVICES_OUTPUT):
         gpus += placeholder_gpu(f"driver: {first_line}")
-    return Scan(
+    return GpuScanResult(
         tuple(gpus),
         readings,
         "" if listed_uuids else f"nvidia-smi shows no device{first_line and f': {first_line}'}",
@@ -150,7 +150,7 @@ class SshDriver:
                     raise self._superseded
                 try:
                     link = await self._connection.up()
-                    has_more = await self._poll(link)
+                    has_more = await self._poll_host(link)
                     self._limits.backoff.answered(self.name)
                     await self._run_periodic_tasks(link)
                 except HostUnreachable as error:
@@ -172,7 +172,7 @@ class SshDriver:
         """Close the connection. Use this only if `run` was never called."""
         await self._connection.close()
 
-    async def _poll(self, link: SshConnection) -> bool:
+    async def _poll_host(self, link: SshConnection) -> bool:
         """Forward leases and signals, and fetch new output. Return whether more output is waiting.
 
         Raises HostUnreachable and HostRebooted.
@@ -182,9 +182,9 @@ class SshDriver:
             requests[name] = {
                 "pid": job.process.pid,
                 "ticks": job.process.ticks,
-                "lease": self._connection.host_time(job.lease_ends_at_s) if job.lease_ends_at_s else 0.0,
+                "lease": self._connection.to_host_clock(job.lease_ends_at_s) if job.lease_ends_at_s else 0.0,
                 "signal": job.signal,
-                "files": await self._files.local_sizes(job.folder),
+                "files": await self._files.local_mirror_sizes(job.folder),
             }
         response = await link.call("poll", jobs=requests)
         self._connection.update(response)
@@ -233,14 +233,14 @@ class SshDriver:
             disk_bytes=self._connection.disk.total_bytes,
         )
 
-    def disks(self) -> tuple[host.Disk, ...]:
+    def disks(self) -> tuple[host.DiskSpace, ...]:
         here = shutil.disk_usage(self._data_dir)
-        return self._connection.disk, host.Disk(here.free, here.total)
+        return self._connection.disk, host.DiskSpace(here.free, here.total)
 
     def load(self) -> None:
         """Return None, because the host reports only its static properties and its disk usage."""
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         """Return the host's GPUs as of the last query. The agent uses this instead of scanning local GPUs."""
         scan = parse_nvidia_smi(self._gpus, int(self._hello["ram_bytes"]), self._known_gpus.values())
         self._known_gpus |= {gpu.uuid: gpu for gpu in scan.gpus if not gpu.fault}
@@ -273,17 +273,19 @@ class SshDriver:
                 "populate",
                 within_s=SLOW_REQUEST_TIMEOUT_S,
                 name=folder.path.name,
-                private=list(environment.private_dirs(program.folder).values()) if template.private else [],
+                private=list(environment.private_directory_variables(program.folder).values())
+                if template.private
+                else [],
                 tree=template.tree,
                 leave_out=list(template.leave_out),
-                checkpoint=file_name(folder.work),
+                checkpoint=id_to_file_name(folder.work),
                 packed=checkpoint.name if checkpoint else "",
-                texts=await on_thread(self._limits.disk, _read_spec_files, folder.path),
+                texts=await run_in_thread_pool(self._limits.disk, _read_spec_files, folder.path),
                 links={name: path.name for name, path in templates.input_files(template, files).items()},
             )
         except RemoteError as error:
             # These errors are permanent: retrying the work item would fail in the same way.
-            permanent_error = {kind.__name__: kind for kind in (NotInstalled, ValueError)}.get(error.kind)
+            permanent_error = {kind.__name__: kind for kind in (ProgramNotInstalled, ValueError)}.get(error.kind)
             raise permanent_error(str(error)) if permanent_error else error from error
         folder.commit = str(response["commit"])
 
@@ -298,15 +300,15 @@ class SshDriver:
             except TimeoutError:
                 raise HostUnreachable(f"{self.name} did not respond before the lease expired") from None
             try:
-                lease = self._connection.host_time(lease_ends_at_s)
+                lease = self._connection.to_host_clock(lease_ends_at_s)
                 response = await link.call("start", name=folder.name, order=fields, lease=lease, secrets=dict(secrets))
             except HostUnreachable:
                 self._connection.cut(link)
                 continue
             except RemoteError as error:
-                if error.kind == NotInstalled.__name__:
-                    raise NotInstalled(str(error)) from error
-                if error.kind != Superseded.__name__:
+                if error.kind == ProgramNotInstalled.__name__:
+                    raise ProgramNotInstalled(str(error)) from error
+                if error.kind != HostClaimedByOtherAgent.__name__:
                     raise
                 self._superseded = error
                 self._connection.wake.set()
@@ -334,27 +336,27 @@ class SshDriver:
             await job.ended.wait()
 
     def stop(self, folder: Path, process: ProcessIdentity) -> None:
-        self._signal(folder, "stop")
+        self._queue_job_signal(folder, "stop")
 
     def kill(self, folder: Path, process: ProcessIdentity) -> None:
-        self._signal(folder, "kill")
+        self._queue_job_signal(folder, "kill")
 
-    def _signal(self, folder: Path, signal: str) -> None:
+    def _queue_job_signal(self, folder: Path, signal: str) -> None:
         if job := self._jobs.get(folder.name):
             job.signal = signal
             self._connection.wake.set()
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
-        self._run_in_background(self._end(folder, process, obey=False))
+        self._run_in_background(self._kill_remote_job(folder, process, obey=False))
 
     def renew(self, folder: Path, ends_at_s: float) -> None:
         if job := self._jobs.get(folder.name):
             job.lease_ends_at_s = ends_at_s
 
     async def end(self, folder: Path, process: ProcessIdentity) -> None:
-        await self._end(folder, process, obey=True)
+        await self._kill_remote_job(folder, process, obey=True)
 
-    async def _end(self, folder: Path, process: ProcessIdentity, *, obey: bool) -> None:
+    async def _kill_remote_job(self, folder: Path, process: ProcessIdentity, *, obey: bool) -> None:
         await self._connection.call("end", name=folder.name, pid=process.pid, ticks=process.ticks, obey=obey)
 
     async def end_leftovers(self, folder: Path) -> bool:
@@ -384,7 +386,7 @@ class SshDriver:
             return
         result = await self._files.read(name, "result.json", MAX_RESULT_BYTES + 1)
         if result is not None:
-            await on_thread(self._limits.disk, (folder / "result.json").write_bytes, result)
+            await run_in_thread_pool(self._limits.disk, (folder / "result.json").write_bytes, result)
         globs = (
             result_output_globs(result)
             if result is not None
@@ -399,16 +401,16 @@ class SshDriver:
         """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
         has_more = True
         while has_more:
-            files = await self._files.local_sizes(folder)
+            files = await self._files.local_mirror_sizes(folder)
             request = {"pid": 0, "ticks": 0, "lease": 0.0, "signal": "", "files": files}
             response = await self._connection.call("poll", jobs={folder.name: request})
             has_more = await self._files.mirror(folder, response["body"], response["jobs"][folder.name]["files"])
         record = await self._files.read(folder.name, "exit.json", MAX_BODY_BYTES)
         if record is not None:
-            await on_thread(
+            await run_in_thread_pool(
                 self._limits.disk, shim.write_atomically, str(folder / "exit.json"), record.decode("utf-8", "replace")
             )
-        return await on_thread(self._limits.disk, shim.read_record, str(folder / "exit.json"))
+        return await run_in_thread_pool(self._limits.disk, shim.read_json_record, str(folder / "exit.json"))
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         name = folder.path.name
@@ -433,7 +435,7 @@ class SshDriver:
         try:
             return asyncio.run_coroutine_threadsafe(self._ask(folder, template), self._loop).result()
         except RemoteError as error:
-            raise NoResult(str(error)) from error
+            raise NoUsableResult(str(error)) from error
 
     async def _ask(self, folder: Path, template: Template) -> bytes:
         limit_s = collect.RESULT_COMMAND_TIMEOUT_S
@@ -444,12 +446,12 @@ class SshDriver:
             )
         finally:
             stderr = await self._files.read(folder.name, "result-command.log", MAX_BODY_BYTES)
-            await on_thread(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
+            await run_in_thread_pool(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
-        await on_thread(self._limits.disk, folder.clear, checkpoint=checkpoint)
+        await run_in_thread_pool(self._limits.disk, folder.clear, checkpoint=checkpoint)
         self._jobs.pop(folder.path.name, None)
-        checkpoint_name = file_name(checkpoint) if checkpoint else ""
+        checkpoint_name = id_to_file_name(checkpoint) if checkpoint else ""
         self._run_in_background(
             self._connection.call(
                 "drop", within_s=SLOW_REQUEST_TIMEOUT_S, name=folder.path.name, checkpoint=checkpoint_name

@@ -24,7 +24,7 @@ from executors.results import collect, outcome
 from executors.results.outcome import decode_result
 from executors.storage.download import Download, OffsetStream
 from executors.storage.limits import RateLimiter
-from executors.threads import on_thread
+from executors.threads import run_in_thread_pool
 from statemachine.errors import UNDECODABLE
 
 log = logging.getLogger(__name__)
@@ -72,12 +72,12 @@ class FileTransfer:
                 remote_status = await self._call("have", digest=digest)
                 if remote_status["whole"]:
                     return
-                size = (await on_thread(self._disk, path.stat)).st_size
+                size = (await run_in_thread_pool(self._disk, path.stat)).st_size
                 resume_offset = (
                     contiguous_bytes(remote_status["partial"]) if retries_left == MAX_TRANSFER_ATTEMPTS - 1 else 0
                 )
                 async with aclosing(
-                    _pipelined(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
+                    _run_calls_pipelined(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
                 ) as uploads:
                     async for _ in uploads:
                         pass
@@ -92,7 +92,7 @@ class FileTransfer:
                     return
 
     async def _put(self, path: Path, offset: int) -> None:
-        data = await on_thread(self._disk, _read, path, offset, CHUNK_BYTES)
+        data = await run_in_thread_pool(self._disk, _read_file_chunk, path, offset, CHUNK_BYTES)
         await self._limiter.take(len(data))
         await self._call("put", data, digest=path.name, offset=offset)
 
@@ -101,16 +101,18 @@ class FileTransfer:
         target = folder / path
         # Allow one extra chunk, because the file may have grown since the host reported its size.
         temp_path = target.with_name(target.name + ".fetched")
-        download = Download(temp_path, size + CHUNK_BYTES, partial(on_thread, self._disk), self._limiter)
+        download = Download(temp_path, size + CHUNK_BYTES, partial(run_in_thread_pool, self._disk), self._limiter)
         async with self._transfers:
-            await on_thread(self._disk, target.parent.mkdir, parents=True, exist_ok=True)
+            await run_in_thread_pool(self._disk, target.parent.mkdir, parents=True, exist_ok=True)
             request = self._call("hash", name=folder.name, path=path, within_s=_hash_timeout_s(size))
             hash_task = asyncio.ensure_future(request)
             try:
                 for _ in range(MAX_TRANSFER_ATTEMPTS):
-                    local_digest = await download.complete(partial(self._open_remainder, folder.name, path, size))
+                    local_digest = await download.complete(
+                        partial(self._open_remaining_output, folder.name, path, size)
+                    )
                     if local_digest == (await asyncio.shield(hash_task))["sha256"]:
-                        await on_thread(self._disk, temp_path.replace, target)
+                        await run_in_thread_pool(self._disk, temp_path.replace, target)
                         return
                     await download.discard()
             finally:
@@ -120,9 +122,11 @@ class FileTransfer:
         )
 
     @asynccontextmanager
-    async def _open_remainder(self, name: str, path: str, size: int, have: int) -> AsyncIterator[OffsetStream]:
+    async def _open_remaining_output(self, name: str, path: str, size: int, have: int) -> AsyncIterator[OffsetStream]:
         """Yield a download source for the rest of an output, starting at byte `have`."""
-        async with aclosing(_pipelined(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))) as chunks:
+        async with aclosing(
+            _run_calls_pipelined(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))
+        ) as chunks:
             yield have, chunks
 
     async def _get(self, name: str, path: str, offset: int) -> bytes:
@@ -142,9 +146,9 @@ class FileTransfer:
             data += part
         return data[:max_bytes]
 
-    async def local_sizes(self, folder: Path) -> dict[str, int]:
+    async def local_mirror_sizes(self, folder: Path) -> dict[str, int]:
         """Return the local size of each mirrored file."""
-        return await on_thread(self._disk, mirrored_sizes, folder)
+        return await run_in_thread_pool(self._disk, mirrored_file_sizes, folder)
 
     async def mirror(self, folder: Path, body: bytes, files: Mapping[str, Any]) -> bool:
         """Append the data from a poll to the mirrored files. Return whether the host has more data.
@@ -156,7 +160,7 @@ class FileTransfer:
             data, offset = body[offset : offset + count], offset + count
             if file in MIRRORED_FILES and count:
                 try:
-                    await on_thread(self._disk, _append, folder / file, start, data)
+                    await run_in_thread_pool(self._disk, _append_to_mirrored_file, folder / file, start, data)
                 except OSError as error:
                     log.warning(
                         "event=host_file_fetch_failed host=%s folder=%s file=%s error=%s",
@@ -204,7 +208,7 @@ def _hash_timeout_s(size: int) -> float:
     return MAX_QUEUE_WAIT_S + size / MIN_HASH_BYTES_PER_S
 
 
-async def _pipelined(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
+async def _run_calls_pipelined(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
     """Yield the results of `calls` in order, running up to `MAX_CHUNKS_IN_FLIGHT` concurrently. A failure cancels the
     rest.
     """
@@ -221,20 +225,20 @@ async def _pipelined(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _size(path: Path) -> int:
+def _file_size_bytes(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
 
 
-def mirrored_sizes(folder: Path) -> dict[str, int]:
-    return {name: _size(folder / name) for name in MIRRORED_FILES}
+def mirrored_file_sizes(folder: Path) -> dict[str, int]:
+    return {name: _file_size_bytes(folder / name) for name in MIRRORED_FILES}
 
 
-def _append(path: Path, start: int, data: bytes) -> None:
+def _append_to_mirrored_file(path: Path, start: int, data: bytes) -> None:
     """Append to a mirrored file. If the remote file was truncated, start a new local file."""
-    if not start and _size(path):
+    if not start and _file_size_bytes(path):
         if path.suffix == ".log":
             path.replace(path.with_name(path.name + ".1"))
         else:
@@ -244,7 +248,7 @@ def _append(path: Path, start: int, data: bytes) -> None:
             file.write(data)
 
 
-def _read(path: Path, offset: int, max_bytes: int) -> bytes:
+def _read_file_chunk(path: Path, offset: int, max_bytes: int) -> bytes:
     with path.open("rb") as file:
         file.seek(offset)
         return file.read(max_bytes)

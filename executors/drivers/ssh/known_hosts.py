@@ -59,7 +59,7 @@ class KnownHosts:
 
 def read(*paths: Path | None) -> KnownHosts:
     """Read and merge known_hosts files in any text encoding. Raises OSError."""
-    texts = (text_files.decode(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
+    texts = (text_files.decode_text(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
     return _parse("\n".join(texts))
 
 

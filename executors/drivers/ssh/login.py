@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 from executors.drivers.ssh import client_keys, known_hosts
 from executors.drivers.ssh.address import PORT, parse_login
 from executors.drivers.ssh.proxy_command import ProxyCommand
-from executors.drivers.ssh.user_config import HostConfig, resolve
+from executors.drivers.ssh.user_config import HostConfig, resolve_host_config
 
 if TYPE_CHECKING:
     import asyncssh
@@ -75,7 +75,7 @@ class SshTarget:
     unattended: bool = False
 
 
-def connection_errors() -> tuple[type[Exception], ...]:
+def connection_error_types() -> tuple[type[Exception], ...]:
     """Return the exception types that indicate a broken connection or an invalid response."""
     import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
@@ -94,7 +94,7 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     destination = f"{target.user}@{target.address}".removeprefix("@")
     encrypted_keys: list[str] = []
     if target.key_file is not None:
-        _check_mode(target.key_file, destination)
+        _check_key_permissions(target.key_file, destination)
     try:
         host_config = await asyncio.to_thread(_resolve_config, target)
         destination = f"{host_config.options.username}@{target.address}"
@@ -113,13 +113,13 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             raise asyncssh.KeyImportError("Passphrase is not known")
 
         tunnel = tunnel or await _open_tunnel(target, host_config, depth)
-        agent_path = host_config.agent_path if target.key_file is None or _is_operator(target) else ""
-        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.agent_keys(agent_path) as in_agent:
+        agent_path = host_config.agent_path if target.key_file is None or _is_interactive_login(target) else ""
+        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.ssh_agent_keys(agent_path) as in_agent:
             connection = await asyncssh.connect(
                 host_config.address,
                 options=host_config.options,
                 config=None,
-                client_keys=_keys(target, host_config, in_agent) or None,
+                client_keys=_select_client_keys(target, host_config, in_agent) or None,
                 client_certs=list(host_config.certificate_files),
                 agent_path=None,
                 tunnel=tunnel,
@@ -139,7 +139,7 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     except BaseException as error:
         if tunnel is not None:
             tunnel.abort()
-        if not isinstance(error, connection_errors()) or isinstance(error, HostUnreachable):
+        if not isinstance(error, connection_error_types()) or isinstance(error, HostUnreachable):
             raise
         raise _login_error(target, destination, error, encrypted_keys) from error
 
@@ -149,7 +149,7 @@ def _login_error(target: SshTarget, destination: str, error: Exception, encrypte
 
     if encrypted_keys:
         # An operator can use an SSH agent, but a gateway cannot.
-        command = "ssh-add" if _is_operator(target) else "ssh-keygen -p -f"
+        command = "ssh-add" if _is_interactive_login(target) else "ssh-keygen -p -f"
         return HostUnreachable(
             f"{destination}: the key {encrypted_keys[0]} is protected by a passphrase; "
             f"run `{command} {encrypted_keys[0]}` to unlock it"
@@ -186,13 +186,13 @@ def _describe_login_error(error: Exception) -> str:
     return error_message(error)
 
 
-def _is_operator(target: SshTarget) -> bool:
+def _is_interactive_login(target: SshTarget) -> bool:
     return target.config is not None and not target.unattended
 
 
 def _resolve_config(target: SshTarget) -> HostConfig:
     """Resolve a target through the user's SSH configuration. Raises ValueError if the configuration is invalid."""
-    return resolve(target.address, target.port, target.user, target.config)
+    return resolve_host_config(target.address, target.port, target.user, target.config)
 
 
 async def _open_tunnel(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
@@ -215,7 +215,7 @@ async def _open_tunnel(target: SshTarget, host_config: HostConfig, depth: int = 
     return connection
 
 
-def _keys(
+def _select_client_keys(
     target: SshTarget, configured: HostConfig, in_agent: list[asyncssh.SSHKeyPair]
 ) -> list[client_keys.ClientKey]:
     """Return the keys to offer: the target's key file if set, otherwise the configured keys and agent keys."""
@@ -234,7 +234,7 @@ def _parse_pinned_key(host_key: str) -> list[asyncssh.SSHKey]:
     return [asyncssh.import_public_key(match[0] if match else host_key)] if host_key else []
 
 
-def _check_mode(path: Path, destination: str) -> None:
+def _check_key_permissions(path: Path, destination: str) -> None:
     """Raise HostUnreachable unless the private key file exists and only its owner can access it."""
     try:
         mode = path.stat().st_mode
@@ -244,7 +244,7 @@ def _check_mode(path: Path, destination: str) -> None:
         raise HostUnreachable(f"{destination}: other users can read the key file {path}; run chmod 600 {path}")
 
 
-def is_known(target: SshTarget) -> bool:
+def can_verify_host_key(target: SshTarget) -> bool:
     """Return whether a pinned key, trusted key or certificate authority is available to verify the host."""
     host_config = _resolve_config(target)
     options = host_config.options
@@ -276,7 +276,7 @@ async def fetch_host_key(target: SshTarget) -> str:
             )
     except HostUnreachable:
         raise
-    except connection_errors() as error:
+    except connection_error_types() as error:
         raise HostUnreachable(f"{target.address}: {_describe_login_error(error)}") from error
     finally:
         if tunnel is not None:

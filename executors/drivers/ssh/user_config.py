@@ -67,32 +67,32 @@ class HostConfig:
     known_hosts_files: tuple[Path, ...]
 
 
-def resolve(address: str, port: int, user: str, config: Path | None) -> HostConfig:
+def resolve_host_config(address: str, port: int, user: str, config: Path | None) -> HostConfig:
     """Return the configuration of a host. An explicit user, or a port other than 22, overrides the file.
 
     If `config` is None, only the defaults apply. Raises ValueError for an invalid name or line, and OSError.
     """
     if config is None:
-        return _with_asyncssh(address, port, user, "")
+        return _resolve_with_asyncssh(address, port, user, "")
     for name in (address, user):
         if _SHELL_SYNTAX.search(name):
             raise ValueError(f"{name!r} is not a valid host or user name; remove spaces and shell characters from it")
     if values := _query_openssh(address, port, user, config):
-        return _from_openssh(address, values)
-    text = _COMMENT.sub(r"\1", text_files.decode(config.read_bytes(), "replace")) if config.exists() else ""
-    return _with_asyncssh(address, port if port != PORT else (), user, text, config)
+        return _config_from_openssh(address, values)
+    text = _COMMENT.sub(r"\1", text_files.decode_text(config.read_bytes(), "replace")) if config.exists() else ""
+    return _resolve_with_asyncssh(address, port if port != PORT else (), user, text, config)
 
 
 def _query_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
     """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
     command = ["ssh", "-G", *(["-p", str(port)] if port != PORT else []), *(["-l", user] if user else [])]
     # -F also disables /etc/ssh/ssh_config, so pass it only for a file that `ssh` does not read by default.
-    if not _is_default(config):
+    if not _is_default_config_file(config):
         command += ["-F", str(config) if config.exists() else os.devnull]
     try:
         result = subprocess.run(
             [*command, "--", address],
-            env={**os.environ, "SHELL": _shell()},
+            env={**os.environ, "SHELL": _user_shell()},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=RESOLVE_TIMEOUT_S,
@@ -109,7 +109,7 @@ def _query_openssh(address: str, port: int, user: str, config: Path) -> dict[str
     return dict(values) if "hostname" in values else {}
 
 
-def _is_default(config: Path) -> bool:
+def _is_default_config_file(config: Path) -> bool:
     """Return whether `ssh` reads this file by default. `ssh` gets the home directory from the user database."""
     try:
         return config == Path(pwd.getpwuid(os.getuid()).pw_dir, ".ssh", "config")
@@ -117,7 +117,7 @@ def _is_default(config: Path) -> bool:
         return False
 
 
-def _from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
+def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
     def value_of(name: str) -> str:
         value = values.get(name, [""])[0]
         return "" if value == "none" else value
@@ -142,10 +142,10 @@ def _from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig
         return re.sub(r"%(.)", lambda match: tokens.get(match[1], match[0]), text)
 
     def paths(texts: Sequence[str]) -> tuple[Path, ...]:
-        return _paths([os.path.expandvars(expand(text)) for text in texts])
+        return _readable_file_paths([os.path.expandvars(expand(text)) for text in texts])
 
     proxy = value_of("proxycommand")
-    options = _options(
+    options = _build_asyncssh_options(
         "".join(f"{name} {value_of(name)}\n" for name in _FORWARDED_OPTIONS if value_of(name)),
         host=host,
         port=int(port),
@@ -159,32 +159,36 @@ def _from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig
         options=options,
         address=host,
         jump=value_of("proxyjump"),
-        proxy_command=(_shell(), "-c", f"exec {expand(proxy)}") if proxy else (),
+        proxy_command=(_user_shell(), "-c", f"exec {expand(proxy)}") if proxy else (),
         identity_files=paths(values.get("identityfile", ())),
         certificate_files=paths(values.get("certificatefile", ())),
         identities_only=value_of("identitiesonly") == "yes",
-        agent_path=_agent_path(values.get("identityagent", [""])[0]),
-        known_hosts_files=_paths(known_hosts),
+        agent_path=_ssh_agent_socket_path(values.get("identityagent", [""])[0]),
+        known_hosts_files=_readable_file_paths(known_hosts),
     )
 
 
-def _with_asyncssh(address: str, port: int | tuple[()], user: str, text: str, source: Path | None = None) -> HostConfig:
-    options = _options(text, source, host=address, port=port, username=user or ())
+def _resolve_with_asyncssh(
+    address: str, port: int | tuple[()], user: str, text: str, source: Path | None = None
+) -> HostConfig:
+    options = _build_asyncssh_options(text, source, host=address, port=port, username=user or ())
     parsed: Any = options.config
     return HostConfig(
         options=options,
         address=address,
         jump=str(options.tunnel or ""),
         proxy_command=tuple(options.proxy_command or ()),
-        identity_files=_paths(parsed.get("IdentityFile") or _DEFAULT_KEYS),
-        certificate_files=_paths(parsed.get("CertificateFile") or ()),
+        identity_files=_readable_file_paths(parsed.get("IdentityFile") or _DEFAULT_KEYS),
+        certificate_files=_readable_file_paths(parsed.get("CertificateFile") or ()),
         identities_only=bool(parsed.get("IdentitiesOnly")),
-        agent_path=_agent_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
-        known_hosts_files=_paths(parsed.get("UserKnownHostsFile") or ()),
+        agent_path=_ssh_agent_socket_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
+        known_hosts_files=_readable_file_paths(parsed.get("UserKnownHostsFile") or ()),
     )
 
 
-def _options(text: str, source: Path | None = None, **arguments: Any) -> asyncssh.SSHClientConnectionOptions:
+def _build_asyncssh_options(
+    text: str, source: Path | None = None, **arguments: Any
+) -> asyncssh.SSHClientConnectionOptions:
     """Build asyncssh options from configuration text. Error messages use `source` as the file name."""
     import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
@@ -200,19 +204,19 @@ def _options(text: str, source: Path | None = None, **arguments: Any) -> asyncss
             raise ValueError(str(error).replace(file.name, str(source or "ssh -G"))) from None
 
 
-def _paths(texts: Sequence[str]) -> tuple[Path, ...]:
+def _readable_file_paths(texts: Sequence[str]) -> tuple[Path, ...]:
     """Return the paths that are readable files. Like `ssh`, ignore all other paths."""
     paths = [os.path.expanduser(text) for text in texts]  # noqa: PTH111
     return tuple(Path(path) for path in paths if os.access(path, os.R_OK) and Path(path).is_file())
 
 
-def _shell() -> str:
+def _user_shell() -> str:
     """Return the user's shell, as `ssh` does. Use /bin/sh for service accounts, which have no usable shell."""
     shell = os.environ.get("SHELL", "")
     return "/bin/sh" if Path(shell).name in ("", "nologin", "false") else shell
 
 
-def _agent_path(identity_agent: str) -> str:
+def _ssh_agent_socket_path(identity_agent: str) -> str:
     if identity_agent in ("", "SSH_AUTH_SOCK"):
         return os.environ.get("SSH_AUTH_SOCK", "")
     return "" if identity_agent == "none" else os.path.expanduser(os.path.expandvars(identity_agent))  # noqa: PTH111

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from executors.machine.gpu.nvml import PLACEHOLDER_UUID, Scan, Scanner, placeholder_gpu
+from executors.machine.gpu.nvml import PLACEHOLDER_UUID, GpuScanResult, Scanner, placeholder_gpu
 from statemachine.types import Gpu
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,7 @@ UNKNOWN_ORDER = (
 )
 
 
-def parse_setting(text: str) -> tuple[str, ...] | None:
+def parse_gpus_setting(text: str) -> tuple[str, ...] | None:
     """Return the entries of the `gpus` setting, or None for all GPUs. Raises ValueError."""
     entries = tuple(entry for entry in re.split(r"[,\s]+", text) if entry)
     if len(entries) == 1 and entries[0].lower() in ("all", "none"):
@@ -57,7 +57,7 @@ def parse_setting(text: str) -> tuple[str, ...] | None:
 
 
 @dataclass(frozen=True, slots=True)
-class GpuGrant:
+class GpuAllowlist:
     """The entries of the `gpus` setting and of CUDA_VISIBLE_DEVICES. None means no restriction."""
 
     setting: tuple[str, ...] | None = None
@@ -65,20 +65,20 @@ class GpuGrant:
     pci_order: bool = False
 
     @classmethod
-    def of(cls, setting: str, environment: Mapping[str, str]) -> GpuGrant:
+    def of(cls, setting: str, environment: Mapping[str, str]) -> GpuAllowlist:
         """Build the grant from a node's `gpus` setting and environment. Raises ValueError if the setting is invalid."""
         variable = environment.get("CUDA_VISIBLE_DEVICES")
         visible = None if variable is None else tuple(entry.strip() for entry in variable.rstrip(", ").split(","))
         if visible and visible[0].lower() in _HIDE_ALL_VALUES:
             visible = ()
-        return cls(parse_setting(setting), visible, environment.get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID")
+        return cls(parse_gpus_setting(setting), visible, environment.get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID")
 
     @property
     def is_empty(self) -> bool:
         return () in (self.setting, self.visible)
 
 
-def cuda_order() -> list[str]:
+def uuids_in_cuda_order() -> list[str]:
     """Return the UUIDs of all devices in CUDA's order, or an empty list if the query fails. Blocks."""
     environment = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
     command = [sys.executable, "-I", "-c", _LIST_CUDA_DEVICES]
@@ -91,10 +91,12 @@ def cuda_order() -> list[str]:
     return listing.stdout.split()
 
 
-class GrantedGpus:
+class AllowedGpuScanner:
     """A scanner wrapper that reports only the GPUs that this node is allowed to use."""
 
-    def __init__(self, scanner: Scanner, grant: GpuGrant, ask_cuda: Callable[[], list[str]] = cuda_order) -> None:
+    def __init__(
+        self, scanner: Scanner, grant: GpuAllowlist, ask_cuda: Callable[[], list[str]] = uuids_in_cuda_order
+    ) -> None:
         self._scanner = scanner
         self._grant = grant
         self._ask_cuda = ask_cuda
@@ -103,11 +105,11 @@ class GrantedGpus:
         self._cuda_order: list[str] = []
         self._logged_entries: set[str] = set()
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         """Return the allowed GPUs, plus a faulty placeholder GPU if the grant cannot be resolved. Blocks."""
         if self._grant.is_empty:
             source = "the gpus setting" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
-            return Scan(absent=f"{source} excludes all GPUs on this node")
+            return GpuScanResult(absent=f"{source} excludes all GPUs on this node")
         scan = self._scanner.scan()
         if self._grant.setting is self._grant.visible is None or all(gpu.uuid == PLACEHOLDER_UUID for gpu in scan.gpus):
             return scan
@@ -129,16 +131,16 @@ class GrantedGpus:
     def close(self) -> None:
         self._scanner.close()
 
-    def _allowed_by_setting(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+    def _allowed_by_setting(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that the `gpus` setting allows, and a fault message if an entry matches no device."""
         if self._grant.setting is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        matches = {entry: _match_entry(entry, scan, order) for entry in self._grant.setting}
+        matches = {entry: _gpus_matching_entry(entry, scan, order) for entry in self._grant.setting}
         unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
         fault = f"grant: {unknown[:120]} in the gpus setting does not match exactly one GPU; check nvidia-smi -L"
         return set().union(*matches.values()), fault if unknown else ""
 
-    def _allowed_by_variable(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+    def _allowed_by_variable(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and a fault message if its indexes cannot be resolved."""
         entries = self._grant.visible
         if entries is None:
@@ -149,7 +151,7 @@ class GrantedGpus:
                 return set(), UNKNOWN_ORDER
         allowed: set[str] = set()
         for entry in entries:
-            if not (uuids := _match_entry(entry, scan, order)):
+            if not (uuids := _gpus_matching_entry(entry, scan, order)):
                 if entry not in self._logged_entries:
                     self._logged_entries.add(entry)
                     detail = "ignoring CUDA_VISIBLE_DEVICES from this entry on: it does not match exactly one GPU"
@@ -164,7 +166,7 @@ def _has_mixed_models(gpus: Sequence[Gpu]) -> bool:
     return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
 
 
-def _match_entry(entry: str, scan: Scan, order: Sequence[str]) -> set[str]:
+def _gpus_matching_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) -> set[str]:
     """Return the UUIDs of the GPUs that an entry selects, or an empty set if it is unknown or ambiguous."""
     if _INDEX.fullmatch(entry):
         devices = set(order[int(entry) : int(entry) + 1])

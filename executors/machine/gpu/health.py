@@ -32,7 +32,7 @@ from msgspec.structs import replace
 
 from executors.machine.gpu import xids
 from executors.machine.gpu.nvml import GpuReading
-from executors.machine.gpu.xids import DrainSpan
+from executors.machine.gpu.xids import DrainDuration
 from executors.machine.host import GIB
 from executors.process import control as process_control
 from statemachine.schema.jobs import Actual, Job
@@ -88,14 +88,14 @@ def devices_to_blame(state: State, peer: str, failed: Mapping[str, Collection[Gp
         templates = {failure.template for failure in failures}
         since_ms = min(failure.granted_at_ms for failure in failures)
         other_gpu_jobs = (job for job in jobs if job.gpus and (job.peer != peer or uuid not in job.gpus))
-        worked_elsewhere, failed_elsewhere = _results_elsewhere(state, other_gpu_jobs, templates, since_ms)
+        worked_elsewhere, failed_elsewhere = _job_outcomes_elsewhere(state, other_gpu_jobs, templates, since_ms)
         if worked_elsewhere or (not failed_elsewhere and len(templates) > 1):
             items = ", ".join(failure.work for failure in failures)
             blamed[uuid] = f"cuda: jobs of {len(failures)} consecutive work items failed on this GPU: {items}"[:256]
     return blamed
 
 
-def _results_elsewhere(
+def _job_outcomes_elsewhere(
     state: State, jobs: Iterable[Job], templates: Collection[str], since_ms: int
 ) -> tuple[bool, bool]:
     """Return whether any job with one of `templates` worked, and whether any failed, among jobs since `since_ms`."""
@@ -110,7 +110,7 @@ def _results_elsewhere(
     return any_worked, any_failed
 
 
-class SuspectGpus:
+class SuspectGpuTracker:
     """Collects evidence of GPU faults. `suspicions` holds the GPUs that should be drained, by UUID."""
 
     def __init__(self) -> None:
@@ -118,11 +118,13 @@ class SuspectGpus:
         self._throttled_scans: dict[str, int] = {}
         self._failed: dict[str, dict[str, GpuFailure]] = {}
 
-    def event(self, uuid: str, xid: int) -> None:
-        advice = xids.advice(xid)
-        if advice.drain is not DrainSpan.NONE and not (uuid in self.suspicions and self.suspicions[uuid].until_lifted):
+    def record_xid_event(self, uuid: str, xid: int) -> None:
+        advice = xids.advice_for_xid(xid)
+        if advice.drain is not DrainDuration.NONE and not (
+            uuid in self.suspicions and self.suspicions[uuid].until_lifted
+        ):
             reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
-            self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainSpan.UNTIL_LIFTED)
+            self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainDuration.UNTIL_LIFTED)
 
     def record_clocks(self, uuid: str, slowdown: str) -> None:
         """Record the clock state from one scan. `slowdown` is empty if the GPU is not throttled."""
@@ -145,7 +147,7 @@ class SuspectGpus:
         """Return the GPUs with enough consecutive failures to be checked by `devices_to_blame`."""
         return {u: tuple(items.values()) for u, items in self._failed.items() if len(items) >= MIN_FAILED_ITEMS}
 
-    def blame(self, devices: Mapping[str, str]) -> None:
+    def mark_gpus_suspect(self, devices: Mapping[str, str]) -> None:
         """Mark GPUs as suspect and clear their recorded failures, so that the failures are not counted again."""
         for uuid, reason in devices.items():
             self._failed.pop(uuid, None)
@@ -157,7 +159,7 @@ class SuspectGpus:
 
 
 @dataclass(frozen=True, slots=True)
-class Telemetry:
+class GpuTelemetry:
     """All measurements of one GPU, for the /metrics endpoint."""
 
     gpu: Gpu
@@ -170,7 +172,7 @@ class Telemetry:
     jobs: Mapping[str, int] = field(default_factory=dict)
 
 
-def foreign_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bool) -> int:
+def external_gpu_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bool) -> int:
     """Return the GPU memory used by programs outside the cluster. `busy` means that a cluster job holds the GPU."""
     attributed = sum(used or 0 for _, used in reading.processes)
     foreign = sum(used or 0 for pid, used in reading.processes if not is_ours(pid))
@@ -180,7 +182,7 @@ def foreign_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bo
     return foreign
 
 
-class ForeignPrograms:
+class ExternalProcessTracker:
     """Tracks the host PIDs of external programs on each GPU when the node runs in a container."""
 
     def __init__(self) -> None:
@@ -244,7 +246,7 @@ def round_to_step(last: int, now: int, step: int, *, up: bool = True) -> int:
     return -(-now // step) * step if up else now // step * step
 
 
-def reported_gpu(gpu: Gpu, reading: GpuReading | None, foreign: int, before: Gpu | None) -> Gpu:
+def build_gpu_report(gpu: Gpu, reading: GpuReading | None, foreign: int, before: Gpu | None) -> Gpu:
     """Return the GPU record to report to the cluster, with rounded measurements. `before` is the previous report."""
     last = before or Gpu(uuid=gpu.uuid)
     if reading is None:

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.health import GpuTelemetry
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ class _IdleTime:
     counted_at_s: float
 
 
-class IdleGpus:
+class GpuIdleTracker:
     """Tracks the idle time of one node's GPUs. Call `update` every few seconds."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class IdleGpus:
         self._updated_s = 0.0
 
     def update(
-        self, gpus: Iterable[Telemetry], running: Mapping[str, Collection[str]], now_s: float, limit_s: float
+        self, gpus: Iterable[GpuTelemetry], running: Mapping[str, Collection[str]], now_s: float, limit_s: float
     ) -> None:
         """Add the time since the last update to each idle GPU.
 

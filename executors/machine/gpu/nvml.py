@@ -106,7 +106,7 @@ class GpuReading:
 
 
 @dataclass(frozen=True, slots=True)
-class Scan:
+class GpuScanResult:
     """The result of scanning all GPUs. If there are no GPUs, `absent` gives the reason."""
 
     gpus: tuple[Gpu, ...] = ()
@@ -123,7 +123,7 @@ class Scan:
 class Scanner(Protocol):
     """Scans the GPUs of a machine."""
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         """Scan all devices. Blocks."""
         ...
 
@@ -149,12 +149,12 @@ class NvmlScanner:
         self._uuid_by_index: dict[int, str] = {}
         self._mig_names: dict[str, str] = {}
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         """Scan all GPUs. MIG instances replace their parent device, and lost devices are reported with a fault."""
         with self._lock:
             xids: tuple[tuple[str, int], ...] = ()
             if self._stale and time.monotonic() - self._since_s >= MIN_SESSION_S:
-                xids = self._read_events()
+                xids = self._read_xid_events()
                 self._end_session()
             try:
                 if not self._ready:
@@ -163,27 +163,33 @@ class NvmlScanner:
                 count = int(self._nvml.nvmlDeviceGetCount())
             except self._nvml.NVMLError as error:
                 self._end_session()
-                faulty_gpus = self._mark_lost(set(self._known_devices), f"lost: NVML reports no devices: {error}")
+                faulty_gpus = self._mark_devices_lost(
+                    set(self._known_devices), f"lost: NVML reports no devices: {error}"
+                )
                 if not faulty_gpus and error.value != self._nvml.NVML_ERROR_LIBRARY_NOT_FOUND:
                     faulty_gpus = placeholder_gpu(f"driver: {error}")
-                return Scan(
+                return GpuScanResult(
                     faulty_gpus, {}, absent=f"NVML reports no devices: {error}", xids=xids, mig_names=self._mig_names
                 )
-            xids += self._read_events()
+            xids += self._read_xid_events()
             gpus: list[Gpu] = []
             readings: dict[str, GpuReading] = {}
             listed: set[str] = set()
             for index in range(count):
                 listed.add(self._scan_device(index, gpus, readings))
-            gpus += self._mark_lost(set(self._known_devices) - listed, "lost: the driver no longer lists this GPU")
+            gpus += self._mark_devices_lost(
+                set(self._known_devices) - listed, "lost: the driver no longer lists this GPU"
+            )
             if count and not gpus:
                 gpus += placeholder_gpu(
                     f"driver: this node has no access to any of the machine's GPUs ({count} installed)"
                 )
-            driver = _text(self._ask("nvmlSystemGetDriverVersion") or "")
+            driver = _decode_nvml_string(self._ask("nvmlSystemGetDriverVersion") or "")
             cuda = int(self._ask("nvmlSystemGetCudaDriverVersion_v2") or 0)
             self._stale = any(gpu.fault.startswith("lost") for gpu in gpus)
-            return Scan(tuple(gpus), readings, "", driver, _format_cuda_version(cuda), xids, dict(self._mig_names))
+            return GpuScanResult(
+                tuple(gpus), readings, "", driver, _format_cuda_version(cuda), xids, dict(self._mig_names)
+            )
 
     def close(self) -> None:
         with self._lock:
@@ -197,7 +203,7 @@ class NvmlScanner:
             self._ask("nvmlShutdown")
             self._ready = self._stale = False
 
-    def _mark_lost(self, devices: set[str], fault: str) -> tuple[Gpu, ...]:
+    def _mark_devices_lost(self, devices: set[str], fault: str) -> tuple[Gpu, ...]:
         return tuple(replace(gpu, fault=fault[:256]) for uuid in sorted(devices) for gpu in self._known_devices[uuid])
 
     def _scan_device(self, number: int, gpus: list[Gpu], readings: dict[str, GpuReading]) -> str:
@@ -205,13 +211,16 @@ class NvmlScanner:
         nvml = self._nvml
         try:
             handle = nvml.nvmlDeviceGetHandleByIndex(number)
-            uuid = _text(nvml.nvmlDeviceGetUUID(handle))
+            uuid = _decode_nvml_string(nvml.nvmlDeviceGetUUID(handle))
             kernel_managed = self._ask("nvmlDeviceGetNumaNodeId", handle) is not None
-            memory, instances = self._memory(handle, kernel_managed), self._instances(handle, kernel_managed)
+            memory, instances = (
+                self._total_and_used_memory(handle, kernel_managed),
+                self._mig_instances(handle, kernel_managed),
+            )
         except nvml.NVMLError as error:
             known_uuid = self._uuid_by_index.get(number, "")
             if known_uuid:
-                gpus += self._mark_lost({known_uuid}, f"lost: {error}")
+                gpus += self._mark_devices_lost({known_uuid}, f"lost: {error}")
             elif error.value != nvml.NVML_ERROR_NO_PERMISSION:  # This error means another container owns the device.
                 gpus.append(Gpu(uuid=f"index-{number}", fault=f"lost: {error}"[:256]))
             return known_uuid
@@ -220,24 +229,24 @@ class NvmlScanner:
         no_instance_fault = "mig: the GPU is in MIG mode but has no instances; create instances or disable MIG mode"
         physical_gpu = Gpu(
             uuid=uuid,
-            name=_text(self._ask("nvmlDeviceGetName", handle) or "")[:256],
+            name=_decode_nvml_string(self._ask("nvmlDeviceGetName", handle) or "")[:256],
             memory_bytes=memory.total_bytes,
-            fault=(self._fault(handle) or (no_instance_fault if instances == [] else ""))[:256],
-            pci=_text(pci.busId) if pci else "",
+            fault=(self._detect_device_fault(handle) or (no_instance_fault if instances == [] else ""))[:256],
+            pci=_decode_nvml_string(pci.busId) if pci else "",
             power_limit_w=int(self._ask("nvmlDeviceGetEnforcedPowerLimit", handle) or 0) // 1000,
         )
         instance_gpus = tuple(
             replace(
                 physical_gpu,
                 uuid=key,
-                name=self._instance_name(physical_gpu.name, instance),
+                name=self._mig_instance_name(physical_gpu.name, instance),
                 memory_bytes=mig_memory.total_bytes,
                 part_of=uuid,
             )
             for instance, key, mig_memory in instances or ()
         )
         for device, key, device_memory in instances or [(handle, uuid, memory)]:
-            readings[key] = self._reading(handle, device, device_memory)
+            readings[key] = self._read_gpu_measurements(handle, device, device_memory)
         for instance, key, _ in instances or ():
             gpu_id, compute_id = (self._ask(f"nvmlDeviceGet{kind}InstanceId", instance) for kind in ("Gpu", "Compute"))
             self._mig_names[f"MIG-{uuid}/{gpu_id}/{compute_id}"] = key
@@ -246,7 +255,7 @@ class NvmlScanner:
         gpus += self._known_devices[uuid]
         return uuid
 
-    def _memory(self, device: Any, kernel_managed: bool) -> GpuMemory:
+    def _total_and_used_memory(self, device: Any, kernel_managed: bool) -> GpuMemory:
         """Return a device's total and used memory. Raises NVMLError if the device is lost.
 
         `kernel_managed` means that the device's memory is a NUMA node.
@@ -274,14 +283,14 @@ class NvmlScanner:
                 raise
             return self._nvml.nvmlDeviceGetMemoryInfo(device)
 
-    def _instance_name(self, device_name: str, instance: Any) -> str:
+    def _mig_instance_name(self, device_name: str, instance: Any) -> str:
         """Return the device name plus the MIG instance's share of cores and memory, such as `MIG 1g.10gb`."""
         attributes = self._ask("nvmlDeviceGetAttributes_v2", instance)
         if attributes is None:
             return device_name
         return f"{device_name} MIG {attributes.gpuInstanceSliceCount}g.{round(attributes.memorySizeMB / 1024)}gb"[:256]
 
-    def _reading(self, handle: Any, device: Any, memory: GpuMemory) -> GpuReading:
+    def _read_gpu_measurements(self, handle: Any, device: Any, memory: GpuMemory) -> GpuReading:
         """Read a GPU's measurements. `device` is either a MIG instance of `handle` or `handle` itself."""
         rates = self._ask("nvmlDeviceGetUtilizationRates", device)
         power = self._ask("nvmlDeviceGetPowerUsage", handle)
@@ -298,12 +307,12 @@ class NvmlScanner:
             utilization_percent=int(rates.gpu) if rates else None,
             temperature_c=self._temperature(handle),
             power_w=None if power is None else power / 1000,
-            ecc_errors=self._ecc(handle),
+            ecc_errors=self._ecc_error_count(handle),
             slowdown=", ".join(text for bit, text in SLOWDOWNS.items() if int(reasons or 0) & bit),
             processes=tuple(sorted(programs.items())),
         )
 
-    def _instances(self, handle: Any, kernel_managed: bool) -> list[tuple[Any, str, GpuMemory]] | None:
+    def _mig_instances(self, handle: Any, kernel_managed: bool) -> list[tuple[Any, str, GpuMemory]] | None:
         """Return a device's MIG instances, or None if the device is not in MIG mode."""
         mode = self._ask("nvmlDeviceGetMigMode", handle)
         if not mode or mode[0] != 1:
@@ -313,16 +322,18 @@ class NvmlScanner:
             instance = self._ask("nvmlDeviceGetMigDeviceHandleByIndex", handle, number)
             uuid = self._ask("nvmlDeviceGetUUID", instance) if instance else None
             if uuid:
-                instances.append((instance, _text(uuid), self._memory(instance, kernel_managed)))
+                instances.append(
+                    (instance, _decode_nvml_string(uuid), self._total_and_used_memory(instance, kernel_managed))
+                )
         return instances
 
-    def _ecc(self, handle: Any) -> int | None:
+    def _ecc_error_count(self, handle: Any) -> int | None:
         kind, counter_type = self._nvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, self._nvml.NVML_VOLATILE_ECC
         errors = self._ask("nvmlDeviceGetTotalEccErrors", handle, kind, counter_type)
         return None if errors is None else int(errors)
 
-    def _fault(self, handle: Any) -> str:
-        if action := self._field(handle, RECOVERY_ACTION):
+    def _detect_device_fault(self, handle: Any) -> str:
+        if action := self._read_nvml_field(handle, RECOVERY_ACTION):
             return f"recovery: the driver requires {RECOVERY_DESCRIPTIONS.get(action, f'recovery action {action}')}"
         rows = self._ask("nvmlDeviceGetRemappedRows", handle)
         if rows and rows[3]:
@@ -341,7 +352,7 @@ class NvmlScanner:
                 f"temperature: reached the {limit} C shutdown limit" if celsius is not None and celsius >= limit else ""
             )
         # Newer devices report their margin to the throttling temperature, and the margin at which they shut down.
-        shutdown_margin = self._field(handle, SHUTDOWN_MARGIN)
+        shutdown_margin = self._read_nvml_field(handle, SHUTDOWN_MARGIN)
         margin = None if shutdown_margin is None else self._ask("nvmlDeviceGetMarginTemperature", handle)
         return "temperature: reached the shutdown limit" if margin is not None and margin <= shutdown_margin else ""
 
@@ -349,7 +360,7 @@ class NvmlScanner:
         value = self._ask("nvmlDeviceGetTemperatureV nvmlDeviceGetTemperature", handle, self._nvml.NVML_TEMPERATURE_GPU)
         return None if value is None else int(value)
 
-    def _field(self, handle: Any, field_id: int) -> int | None:
+    def _read_nvml_field(self, handle: Any, field_id: int) -> int | None:
         """Return the integer NVML field with this ID, or None if it is unavailable."""
         values = self._ask("nvmlDeviceGetFieldValues", handle, [field_id])
         return int(values[0].value.siVal) if values and values[0].nvmlReturn == self._nvml.NVML_SUCCESS else None
@@ -360,7 +371,7 @@ class NvmlScanner:
             self._events[uuid] = events
             self._ask("nvmlDeviceRegisterEvents", handle, self._nvml.nvmlEventTypeXidCriticalError, events)
 
-    def _read_events(self) -> tuple[tuple[str, int], ...]:
+    def _read_xid_events(self) -> tuple[tuple[str, int], ...]:
         xids = []
         for uuid, events in self._events.items():
             for _ in range(64):
@@ -403,11 +414,11 @@ class TimeLimitedScanner:
         self._scanner = scanner
         self._timeout_s = within_s
         #: Receives the result of the scan in progress. None if no scan is running.
-        self._result_queue: Queue[Scan] | None = None
+        self._result_queue: Queue[GpuScanResult] | None = None
         self._timed_out = False
-        self._last = Scan()
+        self._last = GpuScanResult()
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         """Scan all GPUs. On a timeout or error, return the GPUs from the last scan with a fault. Blocks."""
         if self._result_queue is None:
             self._result_queue = Queue()
@@ -419,23 +430,23 @@ class TimeLimitedScanner:
             )
         except Empty:
             self._timed_out = True
-            return self._faulty(HUNG_DRIVER_FAULT)
+            return self._last_gpus_marked_faulty(HUNG_DRIVER_FAULT)
         self._result_queue, self._timed_out = None, False
         self._last = scan
         return scan
 
-    def _run_scan(self, results: Queue[Scan]) -> None:
+    def _run_scan(self, results: Queue[GpuScanResult]) -> None:
         try:
             scan = self._scanner.scan()
         except Exception as error:  # No driver or pynvml error may disrupt CPU-only jobs.
             log.exception("event=gpu_scan_failed")
-            scan = self._faulty(f"driver: the scan failed: {error!r}"[:256])
+            scan = self._last_gpus_marked_faulty(f"driver: the scan failed: {error!r}"[:256])
         results.put(scan)
 
-    def _faulty(self, fault: str) -> Scan:
+    def _last_gpus_marked_faulty(self, fault: str) -> GpuScanResult:
         """Return the GPUs from the last scan, all marked with `fault`."""
         gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or placeholder_gpu(fault)
-        return Scan(gpus, {}, fault, self._last.driver, self._last.cuda)
+        return GpuScanResult(gpus, {}, fault, self._last.driver, self._last.cuda)
 
     def close(self) -> None:
         if self._result_queue is None:  # Closing during a scan would also block on the driver.
@@ -447,7 +458,7 @@ def placeholder_gpu(fault: str) -> tuple[Gpu, ...]:
     return (Gpu(uuid=PLACEHOLDER_UUID, fault=fault[:256]),)
 
 
-def _text(value: str | bytes) -> str:
+def _decode_nvml_string(value: str | bytes) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 

@@ -84,7 +84,7 @@ class Config:
 BOARDS = {"connect4": 4, "square8": 4, "square19": 5, "hex8": 4, "hexagonal": 5}
 
 
-def _configs() -> dict[str, Config]:
+def _build_game_configs() -> dict[str, Config]:
     configs = {"connect4_2p": Config("connect4_2p", "connect4", BOARDS["connect4"], 2)}
     for board in ("square8", "square19", "hex8", "hexagonal"):
         for players in (2, 3, 4):
@@ -93,7 +93,7 @@ def _configs() -> dict[str, Config]:
     return configs
 
 
-CONFIGS = _configs()
+CONFIGS = _build_game_configs()
 
 
 def board(name: str) -> Board:

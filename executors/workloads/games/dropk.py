@@ -62,7 +62,7 @@ class DropK:
             neighbors = np.delete(np.array(lines), k - 1, 1)
             self._neighbor_cells[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
         self._k = k
-        self._completes = _completion_table(k)
+        self._completes = _line_completion_table(k)
         self._empty = np.full(self._sentinel + 1, OFF_BOARD, np.int8)
         self._empty[[cell for column in board.columns for cell in column]] = 0
         # For each player to move, maps a cell value (0 to `players`, then OFF_BOARD) to its observation code.
@@ -91,11 +91,12 @@ class DropK:
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
         landing = self._landing_cells[self._columns, state.heights]
-        neighbors = self._neighbours(state, landing)
+        neighbors = self._neighbor_cell_contents(state, landing)
         free = _pack_bits(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
         progress = [
-            self._progress[_pack_bits(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0) for seat in seats
+            self._line_progress_table[_pack_bits(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0)
+            for seat in seats
         ]
         return progress[0], np.add.reduce(progress[1:])
 
@@ -155,24 +156,26 @@ class DropK:
 
     def _completes_line(self, state: Drop, landing: Array) -> Array:
         """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
-        own_discs = self._neighbours(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
+        own_discs = (
+            self._neighbor_cell_contents(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
+        )
         completes_line: Array = np.logical_or.reduce(self._completes.take(_pack_bits(own_discs)))
         return completes_line
 
-    def _neighbours(self, state: Drop, landing: Array) -> Array:
+    def _neighbor_cell_contents(self, state: Drop, landing: Array) -> Array:
         """Return the contents of the cells on either side of each ``landing`` cell, int8 [directions, batch, n, 8]."""
         row_offsets = np.arange(len(landing)) * state.cells.shape[1]
         neighbors: Array = state.cells.ravel().take(self._neighbor_cells.take(landing, 1) + row_offsets[:, None, None])
         return neighbors
 
     @cached_property
-    def _progress(self) -> Array:
+    def _line_progress_table(self) -> Array:
         """Lookup table, float [256, 256], of the squared disc counts summed over all length-k lines through a cell.
 
         The indices are bitmasks of the neighboring cells: the player's own discs and the empty cells. A line that
         contains any other cell contributes 0.
         """
-        own_discs, free = (_windows(self._k, centre) for centre in (False, True))
+        own_discs, free = (_line_windows_by_mask(self._k, centre) for centre in (False, True))
         possible = np.logical_and.reduce(own_discs[:, None] | free, 3)
         table: Array = (possible * (own_discs.sum(2) ** 2)[:, None]).sum(2, dtype=np.float64)
         return table
@@ -183,13 +186,13 @@ def _pack_bits(bits: Array) -> Array:
     return np.packbits(bits).reshape(bits.shape[:-1])
 
 
-def _completion_table(k: int) -> Array:
+def _line_completion_table(k: int) -> Array:
     """Build a lookup table, bool [256], of the neighbor bitmasks for which a disc in the center makes k in a row."""
-    table: Array = np.logical_or.reduce(np.logical_and.reduce(_windows(k, centre=True), 2), 1)
+    table: Array = np.logical_or.reduce(np.logical_and.reduce(_line_windows_by_mask(k, centre=True), 2), 1)
     return table
 
 
-def _windows(k: int, centre: bool) -> Array:
+def _line_windows_by_mask(k: int, centre: bool) -> Array:
     """Return the k lines of length k through a cell for each bitmask of its neighbors, bool [256, k, k]."""
     neighbors = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], 1)[:, : 2 * k - 2]
     line = np.insert(neighbors, k - 1, centre, 1).astype(np.bool_)

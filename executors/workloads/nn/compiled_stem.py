@@ -15,11 +15,11 @@ DENSE = 100  # On boards with at most this many cells, the first convolution is 
 
 def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str:
     """Add the first convolution to the graph. Its output is [cells, channels, batch], possibly with axes merged."""
-    input_indices, weight = _stem(game, kernel[:, : game.codes], seats)
+    input_indices, weight = _stem_indices_and_weights(game, kernel[:, : game.codes], seats)
     if kernel.shape[1] > game.codes:
         lines, cell_inputs = LineTables.of(game), graph.add("Gather", "inputs", input_indices)
         line_weights = np.tile(kernel[:, game.codes :, 0, 0] * lines.weights, (len(input_indices), 1, 1))
-        all_inputs = graph.add("Concat", cell_inputs, _line_planes(graph, game, lines, cell_inputs), axis=1)
+        all_inputs = graph.add("Concat", cell_inputs, _add_line_count_planes(graph, game, lines, cell_inputs), axis=1)
         return graph.add("MatMul", np.concatenate([weight, line_weights], 2), all_inputs)
     if game.height * game.width > DENSE:
         return graph.add("MatMul", weight, graph.add("Gather", "inputs", input_indices))
@@ -30,7 +30,7 @@ def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str
     return graph.add("MatMul", dense.reshape(-1, dense.shape[2]), "inputs")
 
 
-def _line_planes(graph: Graph, game: AnyGame, lines: LineTables, cell_inputs: str) -> str:
+def _add_line_count_planes(graph: Graph, game: AnyGame, lines: LineTables, cell_inputs: str) -> str:
     """Add the unweighted counts of the lines through each empty cell, [cells, seats * kinds, batch], to the graph.
 
     ``own`` holds the inputs of each cell: its one-hot code (omitting the empty code) and the seat to move.
@@ -54,7 +54,7 @@ def existing_cells(game: AnyGame) -> Array:
     return np.flatnonzero(game.observe(game.start(1)) != OFF_BOARD)
 
 
-def _stem(game: AnyGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
+def _stem_indices_and_weights(game: AnyGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
     """Return the first convolution's input indices, int64 [cells, n], and weights, [cells, channels, n].
 
     ``seats`` [players, channels, height, 1] is a bias selected by the seat to move. The inputs of `Compiled` have no

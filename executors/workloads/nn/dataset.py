@@ -65,8 +65,8 @@ class Window:
             positions.take(~is_validation),
             positions.take(validation_rows[:: max(1, -(-len(validation_rows) // JUDGED))]),
         )
-        self.training = _tensors(training, training.target, temperature)
-        self.validation = _tensors(validation, validation.score, temperature)
+        self.training = _positions_to_tensors(training, training.target, temperature)
+        self.validation = _positions_to_tensors(validation, validation.score, temperature)
         if len(self) == 0:
             raise WorkloadError("The data files contain no training positions; provide shards with more games.")
 
@@ -90,10 +90,10 @@ class Window:
         size = min(size, rows)
         batches = rows // size
         epoch, batch_index = divmod(step, batches)
-        index = _epoch_order(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
+        index = _shuffled_epoch_rows(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
         observation, policy, score = (tensor[index] for tensor in self.training)
         symmetry_count = len(self.symmetries) + 1
-        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_generator(seed, 2 * step + 1))
+        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_seeded_random_generator(seed, 2 * step + 1))
         for symmetry_id, (cells, actions) in enumerate(self.symmetries, start=1):
             selected = symmetry_ids == symmetry_id
             observation[selected] = observation[selected].flatten(1)[:, cells].view_as(observation[selected])
@@ -102,7 +102,9 @@ class Window:
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
-        index = torch.randint(len(self), (min(size, len(self)),), generator=_generator(seed, 2 * step + 1))
+        index = torch.randint(
+            len(self), (min(size, len(self)),), generator=_seeded_random_generator(seed, 2 * step + 1)
+        )
         return self.training[0][index].to(self.device)
 
     def steps_per_epoch(self, size: int) -> int:
@@ -110,16 +112,16 @@ class Window:
 
 
 @lru_cache(maxsize=1)
-def _epoch_order(rows: int, seed: int, epoch: int) -> Tensor:
+def _shuffled_epoch_rows(rows: int, seed: int, epoch: int) -> Tensor:
     """Return an epoch's shuffled row order, cached because shuffling can take longer than a training step."""
-    return torch.randperm(rows, generator=_generator(seed, 2 * epoch))
+    return torch.randperm(rows, generator=_seeded_random_generator(seed, 2 * epoch))
 
 
-def _generator(seed: int, stream: int) -> torch.Generator:
+def _seeded_random_generator(seed: int, stream: int) -> torch.Generator:
     seed_hash = mix(mix(np.array([seed], np.uint64)) + np.array([stream], np.uint64))
     return torch.Generator().manual_seed(int(seed_hash[0] >> np.uint64(1)))
 
 
-def _tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, Tensor, Tensor]:
+def _positions_to_tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, Tensor, Tensor]:
     policy = torch.from_numpy(positions.policy).float() ** (1 / temperature)
     return torch.from_numpy(positions.observation), functional.normalize(policy, p=1), torch.from_numpy(score).float()

@@ -135,7 +135,7 @@ class Net(nn.Module):
         features = self.blocks(functional.relu(features, inplace=True))
         maps = functional.relu(self.policy_maps(features))
         logits = self.policy(torch.cat([maps.sum(2), maps.amax(2)], 1))[:, 0]
-        hidden = functional.relu(self.score_hidden(_pool(self.score_maps(features))))
+        hidden = functional.relu(self.score_hidden(_mean_max_pool(self.score_maps(features))))
         return logits, functional.log_softmax(self.score(hidden), 1)
 
     def kernels(self) -> list[Tensor]:
@@ -143,7 +143,7 @@ class Net(nn.Module):
         return [layer.convolution.weight for layer in self.blocks.modules() if isinstance(layer, Convolution)]
 
 
-def _pool(maps: Tensor) -> Tensor:
+def _mean_max_pool(maps: Tensor) -> Tensor:
     """Apply ReLU and return the mean and maximum of each feature map over the board."""
     maps = functional.relu(maps).flatten(2)
     return torch.cat([maps.mean(2), maps.amax(2)], 1)
@@ -158,14 +158,14 @@ def _score_head_inputs(net: Net, observation: Tensor) -> Tensor:
     return captured[0]
 
 
-def _dead_mask(active: Tensor) -> Tensor:
+def _dead_unit_mask(active: Tensor) -> Tensor:
     """Return a mask, bool [units], of the units that are almost never active. The input is bool [positions, units]."""
     return active.float().mean(0) < ALIVE
 
 
 def dead_units(net: Net, observation: Tensor) -> Tensor:
     """Return a mask, bool [SCORE_HIDDEN], of the score head's hidden units that are dead on these observations."""
-    return _dead_mask(net.score_hidden(_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
+    return _dead_unit_mask(net.score_hidden(_mean_max_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
 
 
 @torch.no_grad()
@@ -178,12 +178,12 @@ def revive(net: Net, observation: Tensor, seed: int) -> None:
     """
     generator = torch.Generator().manual_seed(seed)
     features = _score_head_inputs(net, observation)
-    dead = _dead_mask((net.score_maps(features) > 0).flatten(2).any(2))
+    dead = _dead_unit_mask((net.score_maps(features) > 0).flatten(2).any(2))
     if bool(dead.any()):
         _reinitialize_units(net.score_maps, features.movedim(1, -1).flatten(0, -2), dead, generator)
         net.score_hidden.weight[:, dead.repeat(2)] = 0
-    pooled = _pool(net.score_maps(features))
-    dead = _dead_mask(net.score_hidden(pooled) > 0)
+    pooled = _mean_max_pool(net.score_maps(features))
+    dead = _dead_unit_mask(net.score_hidden(pooled) > 0)
     if bool(dead.any()):
         _reinitialize_units(net.score_hidden, pooled, dead, generator)
         net.score.weight[:, dead] = 0

@@ -35,15 +35,17 @@ class Graph:
         name = f"constant{len(self._constants)}"
         array = np.ascontiguousarray(value)
         sizes = [(1, size) for size in array.shape]
-        self._constants.append(_message(*sizes, (2, _DATA_TYPES[array.dtype.name]), (8, name), (9, array.tobytes())))
+        self._constants.append(
+            _encode_message(*sizes, (2, _DATA_TYPES[array.dtype.name]), (8, name), (9, array.tobytes()))
+        )
         return name
 
     def add(self, operator: str, *inputs: str | Array, result: str = "", **attributes: int | Sequence[int]) -> str:
         """Add an operator and return the name of its output. Each input is a tensor name or a constant array."""
         name = result or f"node{len(self._nodes)}"
         input_fields = [(1, operand if isinstance(operand, str) else self.constant(operand)) for operand in inputs]
-        attribute_fields = [(5, _attribute(key, value)) for key, value in attributes.items()]
-        self._nodes.append(_message(*input_fields, (2, name), (4, operator), *attribute_fields))
+        attribute_fields = [(5, _encode_attribute(key, value)) for key, value in attributes.items()]
+        self._nodes.append(_encode_message(*input_fields, (2, name), (4, operator), *attribute_fields))
         return name
 
     def shaped(self, value: str, *shape: int) -> str:
@@ -54,7 +56,9 @@ class Graph:
         """Split a tensor into ``count`` equal parts along its first axis and return their names."""
         names = [f"node{len(self._nodes)}.{n}" for n in range(count)]
         results = [(2, name) for name in names]
-        self._nodes.append(_message((1, value), *results, (4, "Split"), (5, _attribute("num_outputs", count))))
+        self._nodes.append(
+            _encode_message((1, value), *results, (4, "Split"), (5, _encode_attribute("num_outputs", count)))
+        )
         return names
 
     def encode(
@@ -65,50 +69,50 @@ class Graph:
         The format requires a shape for each input and output, but ONNX Runtime infers shapes omitted from ``shapes``.
         """
         shapes = shapes or {}
-        graph = _message(
+        graph = _encode_message(
             *((1, node) for node in self._nodes),
             (2, "graph"),
             *((5, constant) for constant in self._constants),
-            *((11, _value_info(name, _DATA_TYPES[kind], shapes.get(name))) for name, kind in inputs.items()),
+            *((11, _encode_value_info(name, _DATA_TYPES[kind], shapes.get(name))) for name, kind in inputs.items()),
             *(
-                (12, _value_info(name, FLOAT32, shapes[name]) if name in shapes else _message((1, name)))
+                (12, _encode_value_info(name, FLOAT32, shapes[name]) if name in shapes else _encode_message((1, name)))
                 for name in outputs
             ),
         )
-        return _message((1, IR_VERSION), (7, graph), (8, _message((2, OPERATORS))))
+        return _encode_message((1, IR_VERSION), (7, graph), (8, _encode_message((2, OPERATORS))))
 
 
-def _value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
+def _encode_value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
     """Encode a ValueInfoProto."""
-    tensor_type = _message((1, number_type))
+    tensor_type = _encode_message((1, number_type))
     if shape is not None:
-        axes = [(1, _message((1 if isinstance(size, int) else 2, size))) for size in shape]
-        tensor_type += _message((2, _message(*axes)))
-    return _message((1, name), (2, _message((1, tensor_type))))
+        axes = [(1, _encode_message((1 if isinstance(size, int) else 2, size))) for size in shape]
+        tensor_type += _encode_message((2, _encode_message(*axes)))
+    return _encode_message((1, name), (2, _encode_message((1, tensor_type))))
 
 
-def _attribute(name: str, value: int | Sequence[int]) -> bytes:
+def _encode_attribute(name: str, value: int | Sequence[int]) -> bytes:
     if isinstance(value, int):
-        return _message((1, name), (3, value), (20, _INT))
-    return _message((1, name), *((8, element) for element in value), (20, _INTS))
+        return _encode_message((1, name), (3, value), (20, _INT))
+    return _encode_message((1, name), *((8, element) for element in value), (20, _INTS))
 
 
-def _message(*fields: tuple[int, Value]) -> bytes:
-    return b"".join(part for number, value in fields for part in _field(number, value))
+def _encode_message(*fields: tuple[int, Value]) -> bytes:
+    return b"".join(part for number, value in fields for part in _encode_field(number, value))
 
 
-def _field(number: int, value: Value) -> Iterator[bytes]:
+def _encode_field(number: int, value: Value) -> Iterator[bytes]:
     if isinstance(value, int):
-        yield _varint(number << 3 | _VARINT)
-        yield _varint(value % (1 << 64))
+        yield _encode_varint(number << 3 | _VARINT)
+        yield _encode_varint(value % (1 << 64))
     else:
         content = value.encode() if isinstance(value, str) else value
-        yield _varint(number << 3 | _BYTES)
-        yield _varint(len(content))
+        yield _encode_varint(number << 3 | _BYTES)
+        yield _encode_varint(len(content))
         yield content
 
 
-def _varint(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     encoded = bytearray()
     while value > 127:
         encoded.append(value & 127 | 128)

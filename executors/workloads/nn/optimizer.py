@@ -83,8 +83,8 @@ class AdamW:
 
     def restore(self, state: dict[str, Any]) -> None:
         self.steps = state["steps"]
-        _copy(state["means"], self.means)
-        _copy(state["squares"], self.squares)
+        _copy_state_tensors(state["means"], self.means)
+        _copy_state_tensors(state["squares"], self.squares)
 
 
 class Muon:
@@ -114,25 +114,25 @@ class Muon:
         return {"means": self.means}
 
     def restore(self, state: dict[str, Any]) -> None:
-        _copy(state["means"], self.means)
+        _copy_state_tensors(state["means"], self.means)
 
 
 def levelled(gradient: Tensor) -> Tensor:
     """Approximately orthogonalize a gradient, viewed as an [outputs, inputs] matrix, and scale it to unit norm."""
-    matrix = _normalize(gradient.flatten(1))
+    matrix = _normalize_matrix(gradient.flatten(1))
     linear, cubic, quintic = TO_ONE
     for _ in range(TIMES):
         square = matrix @ matrix.T
         matrix = linear * matrix + (cubic * square + quintic * square @ square) @ matrix
-    return _normalize(matrix).view_as(gradient)
+    return _normalize_matrix(matrix).view_as(gradient)
 
 
-def _normalize(matrix: Tensor) -> Tensor:
+def _normalize_matrix(matrix: Tensor) -> Tensor:
     # EPSILON prevents division by zero, since an untrained network initially has zero gradients.
     normalized: Tensor = matrix / (torch.linalg.vector_norm(matrix) + EPSILON)
     return normalized
 
 
-def _copy(state: Sequence[Tensor], destinations: Sequence[Tensor]) -> None:
+def _copy_state_tensors(state: Sequence[Tensor], destinations: Sequence[Tensor]) -> None:
     for tensor, value in zip(destinations, state, strict=True):
         tensor.copy_(value)

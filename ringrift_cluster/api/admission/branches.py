@@ -9,13 +9,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs.templates import parameters, seed_for_work
-from executors.text.suggestions import known_names
+from executors.jobs.templates import seed_for_work, used_parameter_names
+from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission import versions
-from ringrift_cluster.api.reads import unknown_config
+from ringrift_cluster.api.reads import unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
-from ringrift_cluster.controllers.experiments.population_rules import initial_values, varied_setting
+from ringrift_cluster.controllers.experiments.population_rules import initial_values, parse_setting_range
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.branches import MIN_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -25,7 +25,7 @@ from statemachine.commands.branches import BranchSpec
 from statemachine.commands.populations import StartPopulation
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.branches import changes_architecture, settings_of
+from statemachine.settings.branches import branch_settings, changes_architecture
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -42,16 +42,20 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
         raise Problem(Code.INVALID, text)
     changes = _validate_changes(state, config, body)
     text, is_new = state.settings[f"config/{body.parent}"].value, f"{body.parent}.{body.name}" not in state.branches
-    if is_new and not body.version and settings_of(body.parent, text, changes) == settings_of(body.parent, text, {}):
+    if (
+        is_new
+        and not body.version
+        and branch_settings(body.parent, text, changes) == branch_settings(body.parent, text, {})
+    ):
         raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
     from_scratch = changes_architecture(changes)
     names = [*_run_names(body.name, body.runs)]
     controls = _run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
-    _check_length(body, (*names, *controls))
-    if not from_scratch and not queries.champion(state, body.parent):
+    _check_name_length(body, (*names, *controls))
+    if not from_scratch and not queries.champion_digest(state, body.parent):
         text = f"{body.parent} has no champion to branch from yet; wait until `ringrift-node models` shows one"
         raise Problem(Code.CONFLICT, text)
-    version = _resolve_version(state, config, body.version) if body.version else ""
+    version = _resolve_code_version(state, config, body.version) if body.version else ""
     machine_ms = round(body.gpu_hours * HOUR_MS)
     # If the branch is enabled while its parent is disabled, the control runs must be enabled too.
     control_changes = {path: text for path, text in changes.items() if path == "enabled"}
@@ -73,11 +77,11 @@ def _parent_config(state: State, parent: str) -> GameConfig:
             f"{parent} is itself a branch; branch from {branch.spec.parent} and include the changes of {parent}",
         )
     if config is None:
-        raise unknown_config(parent, [key for key in state.configs() if key not in state.branches])
+        raise unknown_config_error(parent, [key for key in state.configs() if key not in state.branches])
     return config
 
 
-def _check_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
+def _check_name_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
     max_length = settings_codec.MAX_KEY - len(body.parent) - 1
     if excess := max(names, key=len)[max_length:]:
         name_limit = len(body.name) - len(excess)
@@ -95,13 +99,13 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
         )
     names = [f"{body.name}-{number}" for number in range(1, body.size + 1)]
-    _check_length(body, names)
+    _check_name_length(body, names)
     seed = seed_for_work(f"{body.parent}.{body.name}")
     rng = Random(seed)
     values: dict[str, tuple[str, ...]] = {}
     for path, text in body.vary.items():
         try:
-            dimension = varied_setting(path, text)
+            dimension = parse_setting_range(path, text)
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
         for bound in dimension.choices or (dimension.low, dimension.high):
@@ -157,7 +161,7 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
         raise Problem(Code.INVALID, f"the branch would be disabled and never train: {text}")
     before, after = ({stage.template for stage in game_config.stages.values()} for game_config in (config, changed))
     for unknown in sorted(after - before - state.templates().keys()):
-        text = f"the setting template/{unknown} does not exist{known_names(unknown, state.templates())}"
+        text = f"the setting template/{unknown} does not exist{known_names_hint(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
     if error_message := work_defaults.stage_problem(state, changed):
         raise Problem(Code.INVALID, error_message)
@@ -170,14 +174,16 @@ def _parameter_paths(state: State, config: dict[str, Any], parameter: str) -> li
     prefixes += [f"steps.{step['name']}.stage" for step in config.get("steps", ())]
     paths = []
     for prefix in prefixes:
-        stage = setting_fields.find_object(config, f"{prefix}.template") or {}
+        stage = setting_fields.find_parent_object(config, f"{prefix}.template") or {}
         template = state.template(stage.get("template", ""))
-        if parameter in stage.get("params", ()) or (template is not None and parameter in parameters(template)):
+        if parameter in stage.get("params", ()) or (
+            template is not None and parameter in used_parameter_names(template)
+        ):
             paths.append(f"{prefix}.params.{parameter}")
     return paths
 
 
-def _resolve_version(state: State, config: GameConfig, word: str) -> str:
+def _resolve_code_version(state: State, config: GameConfig, word: str) -> str:
     """Resolve `word` to the digest of a code version of one of the projects that the config's stages use."""
     templates = (state.template(stage.template) for stage in config.stages.values())
     projects = {template.project for template in templates if template is not None and template.project}
@@ -188,7 +194,7 @@ def _resolve_version(state: State, config: GameConfig, word: str) -> str:
             "register one with `ringrift-node workload adopt CHECKOUT`",
         )
     try:
-        project, version = versions.find(state, word, min(projects) if len(projects) == 1 else "")
+        project, version = versions.resolve_code_version(state, word, min(projects) if len(projects) == 1 else "")
     except Problem as problem:
         if problem.code != Code.NOT_FOUND:
             raise

@@ -9,19 +9,19 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from executors.text.suggestions import nearest, similar
-from ringrift_cluster.api.admission.players import Roster
-from ringrift_cluster.api.call import Call
+from executors.text.suggestions import find_similar_names, similar_ids_hint
+from ringrift_cluster.api.admission.players import PlayerNameResolver
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
-from ringrift_cluster.api.writes import commit, commit_signed, new_resource_id
+from ringrift_cluster.api.writes import commit_command, commit_with_audit_event, new_resource_id
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.errors import Code
-from statemachine.evaluation.meetings import Meeting, Results
+from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import TESTS
-from statemachine.evaluation.progress import next_meetings, plan_results
+from statemachine.evaluation.progress import plan_results, playable_matches
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State
@@ -32,7 +32,7 @@ T = TypeVar("T", Gauntlet, Plan)
 MAX_PLAYERS = 256
 
 
-class PlanRows(Struct, frozen=True):
+class PlanDisplayData(Struct, frozen=True):
     """A match plan together with the data needed to display it."""
 
     plan: Plan
@@ -42,7 +42,7 @@ class PlanRows(Struct, frozen=True):
 
 
 async def start_plan(
-    call: Call, body: NewPlan, name: str | None, words: Sequence[str], form: Format, games: int, **more: int
+    call: RequestContext, body: NewPlan, name: str | None, words: Sequence[str], form: Format, games: int, **more: int
 ) -> tuple[StartPlan, Outcome]:
     """Start a match plan for the players named in `words`. `more` holds additional fields of the StartPlan command."""
     plan = new_resource_id(call, name, "plan")
@@ -50,8 +50,8 @@ async def start_plan(
         raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
     def complete(state: State) -> StartPlan:
-        roster = Roster(state, body.key)
-        players = roster.find_all(words)
+        roster = PlayerNameResolver(state, body.key)
+        players = roster.resolve_player_names(words)
         if not 2 <= len(players) <= MAX_PLAYERS:
             raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(players)}")
         if duplicates := [player for player, count in Counter(players).items() if count > 1]:
@@ -62,7 +62,7 @@ async def start_plan(
         return StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
 
     command = await read_state(call, complete)
-    return command, await commit(call, command)
+    return command, await commit_command(call, command)
 
 
 def find_plan(state: State, name: str, *, tests: bool) -> Plan:
@@ -70,9 +70,9 @@ def find_plan(state: State, name: str, *, tests: bool) -> Plan:
 
     Raises Problem if there is none, and suggests similar IDs.
     """
-    same_kind = (plan for plan in reversed(state.plans.values()) if is_test(plan) is tests)
+    same_kind = (plan for plan in reversed(state.plans.values()) if is_ab_test(plan) is tests)
     plan = state.plans.get(name) if name else next(same_kind, None)
-    if plan is not None and is_test(plan) is tests:
+    if plan is not None and is_ab_test(plan) is tests:
         return plan
     kind = "A/B test" if tests else "tournament"
     if not name:
@@ -81,11 +81,12 @@ def find_plan(state: State, name: str, *, tests: bool) -> Plan:
         actual = "a tournament, not an A/B test" if tests else "an A/B test, not a tournament"
         raise Problem(Code.NOT_FOUND, f"{name!r} is {actual}")
     raise Problem(
-        Code.NOT_FOUND, f"unknown {kind} {name!r}{nearest(name, (other_plan.spec.plan for other_plan in same_kind))}"
+        Code.NOT_FOUND,
+        f"unknown {kind} {name!r}{similar_ids_hint(name, (other_plan.spec.plan for other_plan in same_kind))}",
     )
 
 
-def is_test(row: Plan) -> bool:
+def is_ab_test(row: Plan) -> bool:
     return row.spec.format in TESTS
 
 
@@ -102,10 +103,10 @@ def page_of_tests(
 
 def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
     """Return a page of tournaments or A/B tests, newest first, and the cursor of the next page."""
-    return page_of_tests(state.plans, query, lambda row: is_test(row) is tests)
+    return page_of_tests(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
-async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) -> PlanRows:
+async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> PlanDisplayData:
     """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
     (plan_rows,) = await read_state(
         call, lambda state: snapshot_plans(state, [find_plan(state, name, tests=tests)]), view
@@ -113,36 +114,36 @@ async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) 
     return plan_rows
 
 
-def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
+def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
     """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
-    rosters: dict[str, Roster] = {}
+    rosters: dict[str, PlayerNameResolver] = {}
     plan_rows = []
     for plan in rows:
         key = plan.spec.config
         if key not in rosters:
-            rosters[key] = Roster(state, key)
+            rosters[key] = PlayerNameResolver(state, key)
         names = rosters[key].short_names(plan.spec.players)
-        plan_rows.append(PlanRows(plan, dict(plan_results(state, plan.spec.plan)), names))
+        plan_rows.append(PlanDisplayData(plan, dict(plan_results(state, plan.spec.plan)), names))
     return plan_rows
 
 
-async def record_games(
-    call: Call, body: Games, name: str, words: tuple[str, str], *, tests: bool, match: str = ""
+async def record_external_games(
+    call: RequestContext, body: Games, name: str, words: tuple[str, str], *, tests: bool, match: str = ""
 ) -> Outcome:
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
-    def ask(state: State) -> tuple[PlanRows, str, str, bool]:
+    def ask(state: State) -> tuple[PlanDisplayData, str, str, bool]:
         (plan_rows,) = snapshot_plans(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_resolve_player(names, word) for word in words)
         return plan_rows, a, b, body.game_id in state.matches
 
     plan_rows, a, b, is_retry = await read_state(call, ask)
-    result = MatchResult(a, b, (_tally(body, words, (a, b)),))
+    result = MatchResult(a, b, (_build_game_tally(body, words, (a, b)),))
     meeting = match
     if not is_retry and plan_rows.plan.status is PlanStatus.RUNNING:
         # The state machine validates the result, so this code only has to identify the match.
-        open_matches = await asyncio.to_thread(next_meetings, plan_rows.plan, plan_rows.results)
+        open_matches = await asyncio.to_thread(playable_matches, plan_rows.plan, plan_rows.results)
         matching_names = (
             open_match.name
             for open_match in open_matches
@@ -156,7 +157,7 @@ async def record_games(
                 f"{name!r} has no {wanted} between these two "
                 f"players{_describe_open_matches(open_matches, plan_rows.names)}",
             )
-    return await commit(call, RecordMeeting(body.game_id, name, meeting or "ended", result, body.worker_id))
+    return await commit_command(call, RecordMeeting(body.game_id, name, meeting or "ended", result, body.worker_id))
 
 
 def _resolve_player(names: dict[str, str], word: str) -> str:
@@ -166,21 +167,21 @@ def _resolve_player(names: dict[str, str], word: str) -> str:
     matches = [player for player, short in names.items() if short == word]
     matches = matches or [player for player in names if word and player.startswith(word)]
     if len(matches) != 1:
-        suggestions = similar(word, names.values(), least=0.3) or list(names.values())[:4]
+        suggestions = find_similar_names(word, names.values(), least=0.3) or list(names.values())[:4]
         raise Problem(
             Code.NOT_FOUND, f"unknown or ambiguous player {word!r}; closest matches: {', '.join(suggestions)}"
         )
     return matches[0]
 
 
-def _describe_open_matches(meetings: list[Meeting], names: dict[str, str]) -> str:
+def _describe_open_matches(meetings: list[MatchState], names: dict[str, str]) -> str:
     summary = ", ".join(
         f"{meeting.name}: {names[meeting.a or '']} {names[meeting.b or '']}" for meeting in meetings[:4]
     )
     return f"; open matches: {summary}" if summary else ""
 
 
-def _tally(body: Games, words: tuple[str, str], players: tuple[str, str]) -> Tally:
+def _build_game_tally(body: Games, words: tuple[str, str], players: tuple[str, str]) -> Tally:
     wins, losses, draws = body.wins_a, body.wins_b, body.draws
     if body.winner:
         if wins or losses or draws:
@@ -194,13 +195,13 @@ def _tally(body: Games, words: tuple[str, str], players: tuple[str, str]) -> Tal
     return Tally(1, 1, wins, losses, draws)
 
 
-async def cancel_plan(call: Call, name: str, reason: str, *, tests: bool) -> Outcome:
+async def cancel_plan(call: RequestContext, name: str, reason: str, *, tests: bool) -> Outcome:
     """Cancel a match plan and its queued work items. The event records the name of the caller's token, if any."""
     await read_state(call, lambda state: find_plan(state, name, tests=tests))
-    return await commit_signed(call, EndPlan(name, PlanStatus.CANCELLED, reason or "cancelled"))
+    return await commit_with_audit_event(call, EndPlan(name, PlanStatus.CANCELLED, reason or "cancelled"))
 
 
-def parse_format(text: str) -> Format:
+def parse_tournament_format(text: str) -> Format:
     """Parse a tournament format, accepting variants such as `Round_Robin` or `single`. Raises Problem if invalid."""
     letters = "".join(char for char in text.lower() if char.isalpha())
     matches = [

@@ -19,19 +19,19 @@ from itertools import islice
 from executors.engines import version_players
 from executors.engines.names import BASELINES, parse_engine
 from executors.engines.version_players import version_prefix
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import versions
-from ringrift_cluster.api.reads import unknown_config
+from ringrift_cluster.api.reads import unknown_config_error
 from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.models import Derivation
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.types import HEX, is_name
-from statemachine.work.project_versions import selected_for
+from statemachine.types import HEX, is_valid_id
+from statemachine.work.project_versions import version_for_new_job
 
 #: Minimum length of a sha256 prefix that identifies a model.
 MIN_DIGITS = 6
@@ -45,7 +45,7 @@ _GENERATIONS = re.compile(r"g([0-9]{1,9})-g([0-9]{1,9})((?:@.*)?)")
 MAX_SUGGESTED = 200
 
 
-class Roster:
+class PlayerNameResolver:
     """Resolves the player names of one game config. It scans all of the config's models, so create one per request."""
 
     def __init__(self, state: State, key: str) -> None:
@@ -59,7 +59,7 @@ class Roster:
             self._digests.append(digest)
             self._generations.setdefault(state.models[digest].generation, digest)
 
-    def find_all(self, words: Iterable[str]) -> list[str]:
+    def resolve_player_names(self, words: Iterable[str]) -> list[str]:
         """Resolve names to full player names. Raises Problem if a name is invalid.
 
         A range such as `g5-g12` expands to the generations in that range whose model files are still stored.
@@ -67,7 +67,7 @@ class Roster:
         players: list[str] = []
         for word in words:
             if (span := _GENERATIONS.fullmatch(word.strip())) is None:
-                players.append(self._find(word))
+                players.append(self._resolve_player_name(word))
                 continue
             first, last = int(span[1]), int(span[2])
             stored_generations = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
@@ -76,7 +76,7 @@ class Roster:
             )
             if not generations:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no stored model in the generation range {word!r}")
-            players += [self._find(f"g{n}{span[3]}") for n in generations]
+            players += [self._resolve_player_name(f"g{n}{span[3]}") for n in generations]
         return self._assign_code_versions(players) if any(map(version_prefix, players)) else players
 
     def _assign_code_versions(self, players: list[str]) -> list[str]:
@@ -87,7 +87,7 @@ class Roster:
         names, default_engine = self.short_names(players), self.config().gate.harness
         versioned_players = []
         for player in players:
-            digest, engine = model_of(player), player.partition("@")[2]
+            digest, engine = participant_model_digest(player), player.partition("@")[2]
             if not digest or (engine != default_engine and not version_prefix(player)):
                 text = "if one player specifies a code version, every player must be a model played by a code version"
                 raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
@@ -104,19 +104,19 @@ class Roster:
         if program is None or not program.project:
             text = "cannot play with a code version, because it has no `[play]` command from a registered project"
             raise Problem(Code.INVALID, f"{self._key} {text}")
-        selected = selected_for(self._state, program, self._key)
-        version = versions.find(self._state, word, program.project)[1].digest if word else str(selected)
-        return version_players.player(digest, version)
+        selected = version_for_new_job(self._state, program, self._key)
+        version = versions.resolve_code_version(self._state, word, program.project)[1].digest if word else str(selected)
+        return version_players.versioned_player_name(digest, version)
 
     def find(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
-        player = self._find(word)
+        player = self._resolve_player_name(word)
         if version_prefix(player):
             text = "compare code versions with `abtest start` or in a tournament"
             raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
         return player
 
-    def _find(self, word: str) -> str:
+    def _resolve_player_name(self, word: str) -> str:
         """Return the full name of a player. Raises Problem, with similar names, if the player is unknown."""
         gate = self.config().gate
         template = self._state.template(gate.stage.template)
@@ -124,9 +124,9 @@ class Roster:
         name, at, engine = word.strip().partition("@")
         digest = self.find_model(name) or self._find_related_model(name)
         if not digest:
-            known_baseline = name in BASELINES if built_in else bool(name) and is_name(name)
+            known_baseline = name in BASELINES if built_in else bool(name) and is_valid_id(name)
             if not known_baseline or _looks_like_a_model(name):
-                raise Problem(Code.NOT_FOUND, self._unknown(name, built_in=built_in))
+                raise Problem(Code.NOT_FOUND, self._unknown_player_message(name, built_in=built_in))
             if at:
                 raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
             return name
@@ -162,21 +162,21 @@ class Roster:
     def config(self) -> GameConfig:
         """Return the game config's settings. Raises Problem, listing the known configs, if it does not exist."""
         if self._config is None:
-            raise unknown_config(self._key, self._state.configs())
+            raise unknown_config_error(self._key, self._state.configs())
         return self._config
 
     def find_model(self, name: str) -> str:
         """Return the sha256 of the named model, or an empty string if there is none."""
         if name == CHAMPION:
-            return queries.champion(self._state, self._key)
+            return queries.champion_digest(self._state, self._key)
         branch, _, model_name = name.partition("/")
-        if (branch_key := self._branches.get(branch)) is not None:
-            return Roster(self._state, branch_key).find_model(model_name or CHAMPION)
+        if (branch_key := self._branch_keys_by_name.get(branch)) is not None:
+            return PlayerNameResolver(self._state, branch_key).find_model(model_name or CHAMPION)
         if generation := GENERATION.fullmatch(name):
             return self._generations.get(int(generation[1]), "")
         if len(name) < MIN_DIGITS:
             return ""
-        digits, digests = name.lower(), self._sorted
+        digits, digests = name.lower(), self._sorted_model_digests
         position = bisect_left(digests, digits)
         matches = [digest for digest in digests[position : position + 2] if digest.startswith(digits)]
         if len(matches) > 1:
@@ -190,12 +190,12 @@ class Roster:
         `name` is either a sha256 prefix or the name of a related config, which refers to that config's champion.
         """
         index = self._state.index
-        game = index.game_of(self._key)
+        game = index.root_config(self._key)
         related_configs = [
             config_key for config_key in (game, *index.branches.get(game, ())) if config_key != self._key
         ]
         if name in related_configs:
-            return queries.champion(self._state, name)
+            return queries.champion_digest(self._state, name)
         digests = (digest for config_key in related_configs for _, digest in index.models.get(config_key, ()))
         matches = (
             [candidate for candidate in digests if candidate.startswith(name.lower())]
@@ -209,24 +209,28 @@ class Roster:
         return matches[0] if matches else ""
 
     @cached_property
-    def _branches(self) -> dict[str, str]:
+    def _branch_keys_by_name(self) -> dict[str, str]:
         """The config keys of this config's experiment branches, by short branch name."""
         return {name.removeprefix(f"{self._key}."): name for name in self._state.index.branches.get(self._key, ())}
 
     @cached_property
-    def _sorted(self) -> list[str]:
+    def _sorted_model_digests(self) -> list[str]:
         return sorted(self._digests)
 
     def _suggest_names(self, name: str, others: Iterable[str] = ()) -> str:
         names = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
         names += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
-        names += [*self._branches, *([CHAMPION] if queries.champion(self._state, self._key) else []), *others]
-        suggestions = similar(name, names, least=0.5)
+        names += [
+            *self._branch_keys_by_name,
+            *([CHAMPION] if queries.champion_digest(self._state, self._key) else []),
+            *others,
+        ]
+        suggestions = find_similar_names(name, names, least=0.5)
         if suggestions:
             return f"similar names: {', '.join(suggestions)}"
         return "no similar name was found" if self._digests else "this config has no models yet"
 
-    def _unknown(self, name: str, *, built_in: bool) -> str:
+    def _unknown_player_message(self, name: str, *, built_in: bool) -> str:
         baseline_hint = (
             f"or a baseline ({', '.join(BASELINES)})"
             if built_in
@@ -242,13 +246,13 @@ class Roster:
         """Return a unique display name for each player, such as `g12`. A non-default engine is appended."""
         default_engine = self._config.gate.harness if self._config is not None else ""
         generations = {digest: f"g{generation}" for generation, digest in self._generations.items()}
-        for branch, key in self._branches.items():
+        for branch, key in self._branch_keys_by_name.items():
             for _, digest in self._state.index.models.get(key, ()):
                 generations[digest] = f"{branch}/g{self._state.models[digest].generation}"
         names: dict[str, str] = {}
         for player in players:
             digest, engine = (
-                model_of(player),
+                participant_model_digest(player),
                 self._engine_display_name(player.partition("@")[2], version_prefix(player)),
             )
             name = generations.get(digest, digest[:12]) or player
@@ -279,11 +283,13 @@ def resolve_model(state: State, word: str, config: str = "") -> str:
     if word in state.models:
         return word
     if config:
-        digest = Roster(state, config).model(word)
+        digest = PlayerNameResolver(state, config).model(word)
         if digest not in state.models:
             raise Problem(Code.NOT_FOUND, f"unknown model {digest!r}")
         return digest
-    matches = {key: digest for key in state.index.models if (digest := Roster(state, key).find_model(word.strip()))}
+    matches = {
+        key: digest for key in state.index.models if (digest := PlayerNameResolver(state, key).find_model(word.strip()))
+    }
     if len(matches) > 1:
         text = (
             f"the model name {word!r} exists in several configs ({', '.join(sorted(matches))}); "

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 from ringrift_cluster.controllers.manager import POLICIES
 from statemachine import settings as st
 from statemachine.settings import codec as settings_codec
@@ -19,7 +19,7 @@ WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
 FILE_KINDS = ("default", "model", "games", "checkpoint")
 
 
-def name_problem(name: str, level: int) -> str:
+def misspelled_name_message(name: str, level: int) -> str:
     """Return an error message with a suggestion if `name` is a misspelled setting name, or an empty string."""
     group, separator, key = name.partition("/")
     if group == "controller" and key and key not in POLICIES:
@@ -28,15 +28,15 @@ def name_problem(name: str, level: int) -> str:
                 f"unknown controller {key!r}; "
                 "to disable autoscaling, run `ringrift-node settings change autoscaling enabled=false`"
             )
-        suggestion = _suggestion(key, POLICIES, prefix="controller/")
+        suggestion = _did_you_mean_hint(key, POLICIES, prefix="controller/")
         return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(POLICIES))}"
-    groups = settings_codec.groups_at(level)
-    if group not in settings_codec.GROUPS and (suggestion := _suggestion(group, groups, suffix=separator + key)):
-        return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.names_at(level)}"
+    groups = settings_codec.setting_groups_at_level(level)
+    if group not in settings_codec.GROUPS and (suggestion := _did_you_mean_hint(group, groups, suffix=separator + key)):
+        return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.describe_setting_names(level)}"
     return ""
 
 
-def key_problem(state: State, name: str, value: Struct) -> str:
+def misspelled_key_message(state: State, name: str, value: Struct) -> str:
     """Return an error message if the setting misspells a built-in work type or artifact kind, or an empty string.
 
     Users can define their own types and kinds. A name is therefore rejected only if it is one typo away from a built-in
@@ -97,6 +97,6 @@ def _one_edit_apart(given: str, known: str) -> bool:
     return a[1:] == b[1:] or a[1:] == b or a == b[1:] or a[:2][::-1] + a[2:] == b
 
 
-def _suggestion(given: str, names: Collection[str], prefix: str = "", suffix: str = "") -> str:
-    matches = similar(given, names, most=1)
+def _did_you_mean_hint(given: str, names: Collection[str], prefix: str = "", suffix: str = "") -> str:
+    matches = find_similar_names(given, names, most=1)
     return f" (did you mean {prefix}{matches[0]}{suffix}?)" if matches else ""

@@ -8,12 +8,12 @@ from statemachine.errors import Code
 from statemachine.schema.plans import PlanStatus
 from statemachine.settings.projects import DIRTY, ProjectVersion, ProjectVersions
 from statemachine.state import State
-from statemachine.work.project_versions import PROJECT, in_use
+from statemachine.work.project_versions import PROJECT, versions_in_use
 
 NEWEST, PREVIOUS = "newest", "previous"
 
 
-def find(state: State, word: str, project: str = "") -> tuple[str, ProjectVersion]:
+def resolve_code_version(state: State, word: str, project: str = "") -> tuple[str, ProjectVersion]:
     """Resolve `word` to a project name and a code version. Raises Problem unless exactly one version matches."""
     projects = state.projects()
     if project and project not in projects:
@@ -30,7 +30,7 @@ def find(state: State, word: str, project: str = "") -> tuple[str, ProjectVersio
         matches = [
             (name, version)
             for name, versions in searched_projects.items()
-            for version in _match_prefix(versions, digits)
+            for version in _versions_matching_prefix(versions, digits)
         ]
     if not matches and digits == PREVIOUS:
         raise Problem(Code.NOT_FOUND, "the version list has no previous version; select a version by its commit")
@@ -54,7 +54,7 @@ def _newest_or_previous(versions: ProjectVersions, word: str) -> ProjectVersion 
     return versions.versions[-1] if word == NEWEST else versions.find(versions.before)
 
 
-def _match_prefix(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
+def _versions_matching_prefix(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
     """Return the versions whose digest or commit starts with `digits`.
 
     A commit refers to its clean version, unless only versions with uncommitted changes were uploaded.
@@ -72,7 +72,7 @@ def required_versions(state: State) -> set[str]:
     plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
     playing_prefixes = tuple(filter(None, (version_prefix(player) for players in plans for player in players)))
     digests = (version.digest for project in state.projects().values() for version in project.versions)
-    return in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
+    return versions_in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
 
 
 def version_list_error(state: State, name: str, new: ProjectVersions) -> str:

@@ -9,12 +9,12 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from executors.jobs import templates
-from executors.text.suggestions import known_names
-from ringrift_cluster.api.call import Call
+from executors.text.suggestions import known_names_hint
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import with_upstream_inputs
-from ringrift_cluster.protocol.base import View, as_text
+from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork
 from statemachine.commands.work import AddWork
@@ -27,14 +27,14 @@ from statemachine.types import Input, Take
 MAX_NOTED_PARAMS = 8
 
 
-class _Shape(Struct):
+class _SubmissionShape(Struct):
     items: Raw | UnsetType = UNSET
 
 
 _decode_item = msgspec.json.Decoder(NewWork).decode
 _decode_list = msgspec.json.Decoder(list[NewWork]).decode
 _decode_wrapped = msgspec.json.Decoder(NewItems).decode
-_decode_shape = msgspec.json.Decoder(_Shape).decode
+_decode_shape = msgspec.json.Decoder(_SubmissionShape).decode
 
 
 def decode_items(raw: bytes) -> NewWork | list[NewWork]:
@@ -46,7 +46,7 @@ def decode_items(raw: bytes) -> NewWork | list[NewWork]:
     return _decode_item(raw)
 
 
-def decode_selfplay(raw: bytes) -> NewWork:
+def decode_legacy_selfplay_request(raw: bytes) -> NewWork:
     """Decode a self-play request in the legacy orchestrator's format. Unknown fields become parameters of the item."""
     fields = msgspec.json.decode(raw, type=dict[str, object])
     fields = {"config" if name == "config_key" else name: value for name, value in fields.items() if value is not None}
@@ -55,19 +55,19 @@ def decode_selfplay(raw: bytes) -> NewWork:
     return msgspec.convert({"params": fields, **item_fields, "work_type": "selfplay"}, NewWork)
 
 
-def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
+def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
     """Return the AddWork command for a submitted work item."""
-    params = {key: as_text(value) for key, value in item.params.items()}
+    params = {key: param_to_string(value) for key, value in item.params.items()}
     board, players = item.board_type, item.num_players
     if isinstance(item.config, str):
         key = item.config
     else:
         extra = dict(item.config)
-        key = as_text(extra.pop("config_key", ""))
-        board = board or as_text(extra.pop("board_type", ""))
-        seats = as_text(extra.pop("num_players", 0))
+        key = param_to_string(extra.pop("config_key", ""))
+        board = board or param_to_string(extra.pop("board_type", ""))
+        seats = param_to_string(extra.pop("num_players", 0))
         players = players or (int(seats) if seats.isdecimal() and len(seats) < 4 else 0)
-        params = {**{name: as_text(value) for name, value in extra.items()}, **params}
+        params = {**{name: param_to_string(value) for name, value in extra.items()}, **params}
     if not key and board:
         if not players:
             raise Problem(Code.INVALID, f"board_type {board!r} requires num_players to identify a game config")
@@ -101,7 +101,7 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
 
 def with_config_defaults(state: State | None, command: AddWork) -> AddWork:
     """Fill in the template, parameters, resource needs and model that the item omits from its game config."""
-    return command if state is None else work_defaults.complete(state, command)
+    return command if state is None else work_defaults.apply_work_defaults(state, command)
 
 
 def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
@@ -138,7 +138,7 @@ def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]
     return [n for n in order if n not in rejections], rejections
 
 
-async def template_errors(call: Call, commands: Sequence[AddWork]) -> dict[int, str]:
+async def template_errors(call: RequestContext, commands: Sequence[AddWork]) -> dict[int, str]:
     """Validate new items against their templates, and return the error messages by item index."""
     state = call.services.replica.live_state()
     if state is None or not any(template_error(state, command) for command in commands):
@@ -160,8 +160,8 @@ def template_error(state: State, command: AddWork) -> str:
     if not name or command.work in state.work:
         return ""
     if template is None:
-        return f"the setting template/{name} does not exist{known_names(name, state.templates())}"
-    parameter_names = ", ".join(sorted(templates.parameters(template)))
+        return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
+    parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
     missing = templates.missing_placeholders(template, command, work_defaults.input_names(command))
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
@@ -175,7 +175,7 @@ def template_error(state: State, command: AddWork) -> str:
     return work_defaults.unsupported_engine_reason(state, name, command.params)
 
 
-class ItemNotes:
+class ItemWarningBuilder:
     """Builds warnings about the accepted items of one request. Results are cached, since most items share theirs."""
 
     def __init__(self, state: State | None, commands: Sequence[AddWork]) -> None:
@@ -187,28 +187,28 @@ class ItemNotes:
         """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
         if self._state is None:
             return ""
-        missing = self._missing(self._state, command) if command.depends_on else []
+        missing = self._missing_dependencies(self._state, command) if command.depends_on else []
         cache_key = command.work_type, command.template, command.config, (*command.params, *missing)
         if cache_key not in self._note_cache:
-            self._note_cache[cache_key] = self._note(self._state, command, missing)
+            self._note_cache[cache_key] = self._build_warning_text(self._state, command, missing)
         return self._note_cache[cache_key]
 
-    def _missing(self, state: State, command: AddWork) -> list[str]:
+    def _missing_dependencies(self, state: State, command: AddWork) -> list[str]:
         return [name for name in command.depends_on if name not in state.work and name not in self._added]
 
-    def _note(self, state: State, command: AddWork, missing: Sequence[str]) -> str:
+    def _build_warning_text(self, state: State, command: AddWork, missing: Sequence[str]) -> str:
         # At feature level 3, an item with a missing dependency would have been rejected.
         notes = [f"the item depends on {name!r}, which does not exist" for name in missing[:1]]
         if not command.template:
             notes.append(work_defaults.external_worker_note(state, command))
         template = state.template(command.template)
         if template is not None:
-            names = templates.parameters(template)
+            names = templates.used_parameter_names(template)
             # A job can also read parameters from its spec.json, so an unused parameter is not necessarily a mistake.
             for name in [parameter for parameter in command.params if parameter not in names.union(templates.BUILT_IN)][
                 :MAX_NOTED_PARAMS
             ]:
-                suggestions = known_names(name, sorted(names))
+                suggestions = known_names_hint(name, sorted(names))
                 notes.append(
                     f"template {command.template!r} does not use {name}, so it is passed only in spec.json{suggestions}"
                 )

@@ -5,22 +5,22 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from ringrift_cluster.api.admission.match_plans import (
-    PlanRows,
+    PlanDisplayData,
     cancel_plan,
     page_of_plans,
     read_plan,
-    record_games,
+    record_external_games,
     snapshot_plans,
     start_plan,
 )
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import check_status, read_state
+from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.match_plans import PlanFilter
-from statemachine.evaluation.abtests import difference, first_player_sample
-from statemachine.evaluation.meetings import Record
+from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample
+from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.progress import TEST, read
 from statemachine.schema.plans import PlanStatus
 from statemachine.state import State
@@ -47,13 +47,13 @@ async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     return _abtest_view(await read_plan(call, command.plan, tests=True))
 
 
-def _abtest_view(plan_rows: PlanRows) -> AbTest:
+def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
-    record = Record(plan, plan_rows.results)
+    record = PlanScoreboard(plan, plan_rows.results)
     error_rate = spec.error_milli / 1000
     (meeting,) = read(plan, plan_rows.results).meetings
     a, b = spec.players
-    elo_difference = difference(first_player_sample(record, TEST), error_rate)
+    elo_difference = estimate_elo_difference(first_player_sample(record, TEST), error_rate)
     won, drawn, lost = record.score(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
     winner_message = f"{names[winner]} is stronger" if winner else ""
@@ -93,9 +93,9 @@ async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
 @router.get("/abtest/list", dependencies=[READ])
 async def listing(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
     """List A/B tests, newest first."""
-    check_status(query.status, PlanStatus)
+    validate_status_filter(query.status, PlanStatus)
 
-    def ask(state: State) -> tuple[list[PlanRows], str]:
+    def ask(state: State) -> tuple[list[PlanDisplayData], str]:
         rows, after = page_of_plans(state, query, tests=True)
         return snapshot_plans(state, rows), after
 
@@ -109,7 +109,7 @@ async def result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
 
     The games count toward the A/B test and the ratings. Submissions are deduplicated by `game_id`.
     """
-    return await record_games(call, body, body.test_id, ("model_a", "model_b"), tests=True)
+    return await record_external_games(call, body, body.test_id, ("model_a", "model_b"), tests=True)
 
 
 @router.post("/abtest/cancel", dependencies=[SUBMIT])

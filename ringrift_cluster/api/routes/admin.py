@@ -15,7 +15,7 @@ from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes import status as probes
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, commit_once, record_act
+from ringrift_cluster.api.writes import commit_command, commit_deduplicated, record_audit_event
 from ringrift_cluster.protocol.admin import (
     AdminHealth,
     Pause,
@@ -72,7 +72,7 @@ async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse
     status = call.services.replica.status()
     node = status.node_id
     action = "is transferring leadership and shutting down" if status.role == "leader" else "is shutting down"
-    await record_act(call, "shutdown", node)
+    await record_audit_event(call, "shutdown", node)
     call.services.process.shutdown(ShutdownRequest(body.reason or "requested over HTTP", body.stop_jobs))
     jobs = (
         "its jobs will be stopped with their grace period"
@@ -91,7 +91,7 @@ async def restart(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedRespo
     if is_other_node(call, body.node_id):
         return await post_to_node(call, body.node_id, "/admin/restart", body)
     node = call.services.replica.status().node_id
-    await record_act(call, "restart", node)
+    await record_audit_event(call, "restart", node)
     call.services.process.shutdown(ShutdownRequest(body.reason or "requested over HTTP", stop_jobs=False, restart=True))
     return ShuttingDown(node, "this node is restarting; its jobs keep running and will be reattached")
 
@@ -105,7 +105,7 @@ async def transfer(call: CurrentCall, body: Body[Transfer]) -> Transferred:
     voters = call.services.replica.status().voters
     if body.target is not None and body.target not in voters:
         raise Problem(Code.NOT_FOUND, f"{body.target} is not a voter; the voters are {', '.join(voters)}")
-    await record_act(call, "leadership", body.target or "")
+    await record_audit_event(call, "leadership", body.target or "")
     return Transferred(await call.services.replica.transfer_leadership(body.target))
 
 
@@ -118,14 +118,14 @@ async def drain(call: CurrentCall, body: Body[Drain]) -> Outcome:
     peer = body.node_id or call.services.replica.status().node_id
     deadline_ms = round(body.deadline_seconds * 1000)
     command = DrainPeer(peer=peer, drain=True, reason=body.reason, deadline_ms=deadline_ms)
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
 @router.post("/admin/undrain", dependencies=[ADMIN])
 async def undrain(call: CurrentCall, body: Body[Undrain]) -> Outcome:
     """Resume scheduling work on a drained node."""
     peer = body.node_id or call.services.replica.status().node_id
-    return await commit_once(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
+    return await commit_deduplicated(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
 
 
 @router.post("/admin/peers/remove", dependencies=[ADMIN])
@@ -137,15 +137,21 @@ async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
     """
     if not body.force:
         await read_state(call, partial(_protect_last_copies, node=body.node_id), View(consistency=Consistency.FRESH))
-    return await commit_once(call, RemovePeer(peer=body.node_id, reason=body.reason), body.request_id)
+    return await commit_deduplicated(call, RemovePeer(peer=body.node_id, reason=body.reason), body.request_id)
 
 
 def _protect_last_copies(state: State, node: str) -> None:
     """Raise Problem if removing a node would lose files that could still be copied."""
     peer = state.peers.get(node)
-    if peer is None or peer.status is PeerStatus.DEAD or not (artifacts := last_copies.on_node(state, node)):
+    if (
+        peer is None
+        or peer.status is PeerStatus.DEAD
+        or not (artifacts := last_copies.last_copies_on_node(state, node))
+    ):
         return
-    files = last_copies.describe(last_copies.summarize(state, node, artifacts), last_copies.MAX_LISTED)
+    files = last_copies.describe_last_copies(
+        last_copies.summarize_last_copies(state, node, artifacts), last_copies.MAX_LISTED
+    )
     raise Problem(
         Code.ILLEGAL_TRANSITION,
         f"{node} has the last copy of {files}; to copy them to other nodes, run `ringrift-node drain {node} --monitor` "
@@ -159,7 +165,7 @@ async def pause(call: CurrentCall, body: Body[Pause]) -> Outcome:
 
     While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
     """
-    return await commit(call, PauseCluster(paused=body.paused, reason=body.reason))
+    return await commit_command(call, PauseCluster(paused=body.paused, reason=body.reason))
 
 
 @router.get("/admin/feature-level", dependencies=[READ])
@@ -195,7 +201,7 @@ async def raise_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
             f"first install a release that supports level {body.level}"
         )
         raise Problem(Code.INVALID, message)
-    return await commit(call, RaiseFeatureLevel(level=body.level))
+    return await commit_command(call, RaiseFeatureLevel(level=body.level))
 
 
 MAX_STALE_JOBS = 1_000
@@ -218,7 +224,7 @@ NO_STALE_JOBS_MESSAGE = (
 )
 
 
-def _reset_request(job: Job) -> SavedRequest:
+def _build_job_reset_request(job: Job) -> SavedRequest:
     """Build the request that takes a job away from a dead worker without counting against `max_attempts`."""
     job_fields: dict[str, str | int] = {"job": job.job, "fence": job.fence}
     if job.actual is Actual.RUNNING:
@@ -240,7 +246,15 @@ def stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
                 unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
             ):
                 stale.append(
-                    StaleJob(job_id, job.work, peer, status, lease_remaining_ms, unresponsive_ms, _reset_request(job))
+                    StaleJob(
+                        job_id,
+                        job.work,
+                        peer,
+                        status,
+                        lease_remaining_ms,
+                        unresponsive_ms,
+                        _build_job_reset_request(job),
+                    )
                 )
     return sorted(stale, key=lambda job: (-job.silent_ms, job.job))[:MAX_STALE_JOBS]
 

@@ -14,21 +14,21 @@ from starlette.responses import FileResponse
 from starlette.types import Message, Receive, Send
 from starlette.types import Scope as Scope_
 
-from executors.storage.download import write_all
+from executors.storage.download import write_stream_chunks
 from executors.storage.fetch import SPREAD_HEADER
 from executors.storage.limits import UploadLimiter
 from executors.storage.store import FileTooLarge, WrongDigest
 from executors.storage.upload import QuotaExceeded, UploadBusy, WrongOffset
 from executors.types import StorageStatus
 from ringrift_cluster.api.authorizer import ANONYMOUS
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import feature_level_errors
-from ringrift_cluster.api.openapi import consumes, produces, refuses
+from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media, refuses
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit
+from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.protocol.artifacts import (
     ArtifactFilter,
     ArtifactList,
@@ -45,7 +45,7 @@ from ringrift_cluster.protocol.artifacts import (
     SyncStatus,
 )
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
-from ringrift_cluster.protocol.http_ranges import validate_range
+from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
 from ringrift_cluster.protocol.problems import Disconnected, Problem
 from statemachine import queries
 from statemachine.artifacts import registry as artifact_registry
@@ -105,7 +105,7 @@ def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
 @router.get(
     "/artifacts/{digest}",
     dependencies=[READ],
-    responses=produces(
+    responses=declare_response_media(
         {"application/octet-stream": "The artifact's contents. A single `Range` and `If-Range` are supported."},
         "range_not_satisfiable",
         "saturated",
@@ -134,7 +134,7 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
         call.authorize(Scope.NODE)
     path = await asyncio.to_thread(services.files.blobs.touch, digest)
     if path is None:
-        locations = await read_state(call, lambda state: queries.resolve(state, "", digest))
+        locations = await read_state(call, lambda state: queries.resolve_input(state, "", digest))
         own_node_id = services.replica.status().node_id
         can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and locations.holders)
         if can_fetch and services.files.bring(digest):
@@ -142,12 +142,12 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
         addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
         raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}")
     size = path.stat().st_size
-    validate_range(call.scope["headers"], size, f"the file {digest}")
+    drop_unsupported_range_header(call.scope["headers"], size, f"the file {digest}")
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
     rules, other_holders = _other_holders(services, digest)
-    if not services.files.gate.admits(
+    if not services.files.gate.can_start_upload(
         digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
     ):
         alternatives = (
@@ -216,7 +216,7 @@ async def uploaded(call: CurrentCall, digest: str) -> Received:
     services = call.services
     if services.files.blobs.path(validate_digest(digest)) is not None:
         return Received(0, True)
-    return Received(await asyncio.to_thread(services.files.uploads.received, digest, _sender(call)), False)
+    return Received(await asyncio.to_thread(services.files.uploads.received, digest, _uploader_name(call)), False)
 
 
 @router.put(
@@ -224,7 +224,7 @@ async def uploaded(call: CurrentCall, digest: str) -> Received:
     status_code=201,
     dependencies=[NODE],
     responses={202: {}, **refuses("digest_mismatch", "no_room", "out_of_step")},
-    openapi_extra=consumes("application/octet-stream"),
+    openapi_extra=declare_binary_body("application/octet-stream"),
 )
 async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
     """Upload an artifact to this node.
@@ -246,10 +246,10 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
         ).values():
             raise Problem(Code.INVALID, message)
     if services.files.blobs.path(digest) is None:
-        if _parse_content_range(call) and not query.kind and not _is_known(services, digest):
+        if _parse_content_range(call) and not query.kind and not _is_registered_artifact(services, digest):
             # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
             raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later or set `kind`")
-        progress = await _receive(call, digest)
+        progress = await _receive_upload(call, digest)
         if progress is not None:
             call.status = 202
             return progress
@@ -261,24 +261,24 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     # The node registers its copy under its own identity, regardless of who uploaded the artifact.
     call.caller = ANONYMOUS
     caller_authorization.set("")
-    if _is_known(services, digest) and not query.kind:
+    if _is_registered_artifact(services, digest) and not query.kind:
         command: AddHolder | RegisterArtifact | AddGames = AddHolder(digest, node)
     elif query.games:
         command = AddGames(digest, size, query.config, node, query.games, query.name)
     else:
         kind = query.kind or "file"
         command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
-    outcome = await commit(call, command)
+    outcome = await commit_command(call, command)
     is_new = not isinstance(command, AddHolder) and bool(outcome.result)
     return Stored(digest, size, is_new, outcome.index)
 
 
-def _is_known(services: Services, digest: str) -> bool:
+def _is_registered_artifact(services: Services, digest: str) -> bool:
     state = services.replica.live_state()
     return state is not None and digest in state.artifacts
 
 
-async def _receive(call: Call, digest: str) -> Received | None:
+async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
     """Write the request body to the store. Return the progress if more chunks are expected. Raises Problem."""
     chunk_range = _parse_content_range(call)
     quota = call.services.limits.upload_bytes
@@ -290,9 +290,11 @@ async def _receive(call: Call, digest: str) -> Received | None:
     try:
         uploads.check_quota(0 if chunk_range else total)
         if chunk_range is None:
-            await _receive_whole(call, digest, quota)
+            await _receive_complete_file(call, digest, quota)
             return None
-        received, stored = await uploads.take(digest, _sender(call), chunk_range[0], chunk_range[1], _body_chunks(call))
+        received, stored = await uploads.take(
+            digest, _uploader_name(call), chunk_range[0], chunk_range[1], _body_chunks(call)
+        )
     except QuotaExceeded as error:
         raise Problem("no_room", str(error)) from None
     except UploadBusy as error:
@@ -306,7 +308,7 @@ async def _receive(call: Call, digest: str) -> Received | None:
     return None if stored else Received(received, False)
 
 
-def _parse_content_range(call: Call) -> tuple[int, int] | None:
+def _parse_content_range(call: RequestContext) -> tuple[int, int] | None:
     """Parse `Content-Range` into (chunk offset, total file size). Return None if the upload is not chunked."""
     content_range = call.header(b"content-range")
     if not content_range:
@@ -324,11 +326,11 @@ def _parse_content_range(call: Call) -> tuple[int, int] | None:
     return first, size
 
 
-def _sender(call: Call) -> str:
+def _uploader_name(call: RequestContext) -> str:
     return call.caller.peer or call.caller.name
 
 
-async def _body_chunks(call: Call) -> AsyncIterator[bytes]:
+async def _body_chunks(call: RequestContext) -> AsyncIterator[bytes]:
     while True:
         message = await call.receive()
         if message["type"] == "http.disconnect":
@@ -338,11 +340,11 @@ async def _body_chunks(call: Call) -> AsyncIterator[bytes]:
             return
 
 
-async def _receive_whole(call: Call, digest: str, quota: int) -> None:
+async def _receive_complete_file(call: RequestContext, digest: str, quota: int) -> None:
     """Stream a complete file from the request body to the store. Raises FileTooLarge or WrongDigest."""
     writer = await asyncio.to_thread(call.services.files.blobs.writer, quota)
     try:
-        await write_all(_body_chunks(call), writer.write, asyncio.to_thread)
+        await write_stream_chunks(_body_chunks(call), writer.write, asyncio.to_thread)
         await asyncio.to_thread(writer.commit, digest)
     except BaseException:
         await asyncio.to_thread(writer.abandon)
@@ -362,11 +364,11 @@ def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
     The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
     needed.
     """
-    nodes, after = artifact_registry.manifests(state, query.after, query.limit)
+    nodes, after = artifact_registry.list_holder_manifests(state, query.after, query.limit)
     return ManifestList(nodes, len(state.artifacts), after)
 
 
-async def list_node_files(call: Call, name: str, query: Cursor) -> NodeFiles:
+async def list_node_files(call: RequestContext, name: str, query: Cursor) -> NodeFiles:
     def ask(state: State) -> NodeFiles:
         own_node_id = call.services.replica.status().node_id
         if name != own_node_id and name not in state.peers and name not in state.index.held:
@@ -396,7 +398,7 @@ async def node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> N
     return await list_node_files(call, peer_id, query)
 
 
-def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | None) -> SyncStatus:
+def _build_sync_status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | None) -> SyncStatus:
     missing = [
         MissingCopy(
             planned.digest,
@@ -443,7 +445,9 @@ async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
     node_id, storage_status = services.replica.status().node_id, services.files.storage()
 
     def ask(state: State) -> SyncStatus:
-        return _status(state, replication.plan_copies(state, query.after, SYNC_PAGE_SIZE), node_id, storage_status)
+        return _build_sync_status(
+            state, replication.plan_copies(state, query.after, SYNC_PAGE_SIZE), node_id, storage_status
+        )
 
     return await read_state(call, ask, query)
 
@@ -455,4 +459,4 @@ async def trigger(call: CurrentCall, body: Body[Sync]) -> Outcome:
     Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing
     copies. The result is the total number of synchronizations requested so far.
     """
-    return await commit(call, RequestSync(reason=body.reason))
+    return await commit_command(call, RequestSync(reason=body.reason))

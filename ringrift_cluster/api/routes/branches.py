@@ -6,23 +6,23 @@ import asyncio
 
 from fastapi import APIRouter
 
-from executors.text.suggestions import nearest
+from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.branches import build_branch_specs, build_population_command
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import paginate, read_each, read_state
+from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, commit_all
+from ringrift_cluster.api.writes import commit_all, commit_command
 from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
-    Family,
+    ConfigFamily,
     RatingPool,
     RunGroup,
+    compare_experiment,
+    describe_next_step,
     group_branches,
-    readings,
     snapshot_family,
-    what_next,
 )
 from ringrift_cluster.protocol.base import View, build_response
 from ringrift_cluster.protocol.branches import (
@@ -68,7 +68,9 @@ async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
 
     groups, after = await read_state(call, ask, query)
     parents = sorted({group.parent for group in groups})
-    families = {entry.parent: entry for entry in await read_each(call, lambda _: parents, snapshot_family, query)}
+    families = {
+        entry.parent: entry for entry in await read_state_per_key(call, lambda _: parents, snapshot_family, query)
+    }
     pools = {parent: call.services.ratings.pool(family.table) for parent, family in families.items()}
     views = [
         await asyncio.to_thread(_branch_view, families[entry.parent], entry, pools[entry.parent]) for entry in groups
@@ -82,17 +84,17 @@ def _group_names(group: RunGroup) -> list[str]:
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _branch_view(family: Family, group: RunGroup, pool: RatingPool) -> BranchView:
+def _branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
         # Population members learn from each other, so they cannot be compared as independent runs.
         comparisons = []
         taken_over = any(run.taken_over is not None for run in group.runs)
-        next_step = population_history.what_next(population, running=running, taken_over=taken_over)
+        next_step = population_history.describe_next_step(population, running=running, taken_over=taken_over)
     else:
-        comparisons = readings(family, group, pool)
-        next_step = what_next(family, group, comparisons)
+        comparisons = compare_experiment(family, group, pool)
+        next_step = describe_next_step(family, group, comparisons)
     return BranchView(
         parent=group.parent,
         name=group.name,
@@ -100,11 +102,11 @@ def _branch_view(family: Family, group: RunGroup, pool: RatingPool) -> BranchVie
         runs=[_run_view(family, run) for run in group.runs],
         readings=[build_response(BranchReading, reading, reading.comparison) for reading in comparisons],
         next=next_step,
-        population=population_history.history(population) if population is not None else None,
+        population=population_history.round_history(population) if population is not None else None,
     )
 
 
-def _run_view(family: Family, branch: Branch) -> BranchRun:
+def _run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
     return build_response(
@@ -132,7 +134,7 @@ async def start(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
     settings is also started. Repeating the same request has no effect.
     """
     specs = await read_state(call, lambda state: build_branch_specs(state, body), LINEARIZABLE_VIEW)
-    outcome = await commit(call, StartBranches(specs))
+    outcome = await commit_command(call, StartBranches(specs))
     running = await read_state(call, lambda state: _count_enabled_configs(state, body.parent))
     return BranchesStarted(
         branches=[spec.branch for spec in specs if not spec.control],
@@ -153,7 +155,7 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
     strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
     """
     command = await read_state(call, lambda state: build_population_command(state, body), LINEARIZABLE_VIEW)
-    outcome = await commit(call, command)
+    outcome = await commit_command(call, command)
     return PopulationStarted(
         population=command.population,
         members={
@@ -198,7 +200,9 @@ def _find_runs(state: State, body: BranchChange) -> list[Branch]:
     if not matches:
         known_names = [name.removeprefix(f"{body.parent}.") for name in reversed(branches)]
         suggestion = (
-            nearest(body.name, known_names) if known_names else "; run `ringrift-node branch list` to list all branches"
+            similar_ids_hint(body.name, known_names)
+            if known_names
+            else "; run `ringrift-node branch list` to list all branches"
         )
         raise Problem(Code.NOT_FOUND, f"{body.parent} has no branch {body.name!r}{suggestion}")
     return matches
@@ -226,7 +230,7 @@ def _select_run(state: State, body: BranchChange) -> str:
     population = state.populations.get(f"{body.parent}.{body.name}")
     if population is not None:
         taken_over = next((run.branch for run in runs if run.taken_over is not None), "")
-        if strongest := taken_over or population_history.history(population).strongest:
+        if strongest := taken_over or population_history.round_history(population).strongest:
             return strongest
         raise Problem(
             Code.CONFLICT,
@@ -236,10 +240,10 @@ def _select_run(state: State, body: BranchChange) -> str:
 
 
 async def _commit_takeover_change(
-    call: Call, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]
+    call: RequestContext, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]
 ) -> BranchMoved:
     key = await read_state(call, lambda state: _select_run(state, body), LINEARIZABLE_VIEW)
-    outcome = await commit(call, command_type(key, body.reason, call.caller.name))
+    outcome = await commit_command(call, command_type(key, body.reason, call.caller.name))
     # A repeated request changes nothing, so its result may omit these fields.
     result, champion = outcome.result, outcome.result.get("champion", "")
     return BranchMoved(key, champion, result.get("previous", champion), result.get("settings", []), outcome.index)

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 
 from fastapi import APIRouter
 
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import read_each, read_state
+from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.costs import CostQuery, CostRow, CostTable
 from statemachine.accounting import costs
-from statemachine.evaluation.elo import config_results, models_among
+from statemachine.evaluation.elo import best_ranking_per_model, config_results
 from statemachine.schema.models import Cost
 from statemachine.state import State
 
@@ -42,21 +42,23 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
         return [(job.config, job.peer, costs.job_cost(state, job, since_ms)) for job in jobs]
 
     costs_by_key: dict[tuple[str, str], list[Cost]] = {}
-    for chunk in await read_each(call, recent, spent, query):
+    for chunk in await read_state_per_key(call, recent, spent, query):
         for config, node, cost in chunk:
             costs_by_key.setdefault((config, node), []).append(cost)
-    rows = [CostRow(*key, len(job_costs), costs.total(job_costs)) for key, job_costs in costs_by_key.items()]
+    rows = [CostRow(*key, len(job_costs), costs.sum_costs(job_costs)) for key, job_costs in costs_by_key.items()]
     rows.sort(key=lambda row: (-row.cost.cent_ms, -row.cost.machine_ms, row.config, row.node))
     return CostTable(
-        period_ms / 3_600_000, costs.total(row.cost for row in rows), rows, await _elo_gains(call, since_ms)
+        period_ms / 3_600_000, costs.sum_costs(row.cost for row in rows), rows, await _elo_gains(call, since_ms)
     )
 
 
-async def _elo_gains(call: Call, since_ms: int) -> dict[str, float]:
+async def _elo_gains(call: RequestContext, since_ms: int) -> dict[str, float]:
     """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`."""
     gains = {}
-    for results in await read_each(call, lambda state: sorted(state.index.champions), config_results):
-        rated = {row.model: row for row in models_among(await call.services.ratings.of(results)) if row.anchored}
+    for results in await read_state_per_key(call, lambda state: sorted(state.index.champions), config_results):
+        rated = {
+            row.model: row for row in best_ranking_per_model(await call.services.ratings.of(results)) if row.anchored
+        }
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
         earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]
         if (

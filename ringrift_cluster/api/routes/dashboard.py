@@ -17,7 +17,7 @@ from starlette.responses import RedirectResponse
 from starlette.types import Send
 
 import ringrift_cluster
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.problems import Problem
@@ -56,7 +56,7 @@ class StaticFile:
 
 
 @cache
-def files() -> dict[str, StaticFile]:
+def load_static_files() -> dict[str, StaticFile]:
     """Return the dashboard's static files by name. The files are read from disk only once."""
     static_files = {}
     for path in FILES.iterdir():
@@ -69,9 +69,9 @@ def files() -> dict[str, StaticFile]:
     return static_files
 
 
-def static_response(call: Call, name: str) -> Response:
+def static_response(call: RequestContext, name: str) -> Response:
     """Return a static file, or 304 if the browser's cached copy is current. Raises Problem for an unknown file."""
-    static_file = files().get(name)
+    static_file = load_static_files().get(name)
     if static_file is None:
         raise Problem(Code.NOT_FOUND, f"the dashboard has no file {name!r}")
     headers = {**HEADERS, "etag": static_file.etag}
@@ -87,7 +87,7 @@ def static_response(call: Call, name: str) -> Response:
 class DashboardRoute(ApiRoute):
     """A route that serves the dashboard to clients that accept text/html, and its normal response to other clients."""
 
-    async def answer(self, call: Call, send: Send) -> None:
+    async def answer(self, call: RequestContext, send: Send) -> None:
         if re.search(r"\btext/html\b", call.header(b"accept")):
             await static_response(call, PAGE)(call.scope, call.receive, send)
         else:

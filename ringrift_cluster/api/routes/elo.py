@@ -5,9 +5,9 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import read_each, requested_configs
+from ringrift_cluster.api.reads import read_state_per_key, requested_configs
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit
+from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
@@ -28,7 +28,7 @@ async def table(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
     the Fisher information.
     """
 
-    tables = await read_each(call, lambda state: requested_configs(state, query.config), config_results, query)
+    tables = await read_state_per_key(call, lambda state: requested_configs(state, query.config), config_results, query)
     return RankingTable({results.config: await call.services.ratings.of(results) for results in tables})
 
 
@@ -41,7 +41,9 @@ async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHisto
     """
 
     generations: dict[str, list[Generation]] = {}
-    for results in await read_each(call, lambda state: requested_configs(state, query.config), config_results, query):
+    for results in await read_state_per_key(
+        call, lambda state: requested_configs(state, query.config), config_results, query
+    ):
         fit = await call.services.ratings.fit(results)
         rankings = fit.champions if query.champions else fit.models
         if query.model:
@@ -83,7 +85,7 @@ async def record(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
 
     Results are deduplicated by match ID. A repeated request with the same content returns the original response.
     """
-    return await commit(call, body)
+    return await commit_command(call, body)
 
 
 @router.post("/elo/void", dependencies=[ADMIN])
@@ -92,4 +94,4 @@ async def void(call: CurrentCall, body: Body[Voiding]) -> Outcome:
 
     Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.
     """
-    return await commit(call, VoidMatch(match=body.match_id, reason=body.reason))
+    return await commit_command(call, VoidMatch(match=body.match_id, reason=body.reason))

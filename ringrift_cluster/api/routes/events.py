@@ -19,7 +19,7 @@ from starlette.responses import StreamingResponse
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import level_required_message
-from ringrift_cluster.api.openapi import produces
+from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import requested_configs
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.events import Choice, EventQuery
@@ -48,7 +48,7 @@ class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
 @dump_router.get(
     "/state/dump",
     dependencies=[READ, STREAM],
-    responses=produces(
+    responses=declare_response_media(
         {
             "application/json": "An object with `index`, `term`, `digest` and `tables`, which holds the records by "
             "table name and key. Nodes at the same index report the same digest."
@@ -134,7 +134,7 @@ class EventPage(Struct, frozen=True):
     lost: Event | None = None
 
 
-def page(state: State, since: int, *, from_first: bool = False) -> EventPage:
+def read_event_page(state: State, since: int, *, from_first: bool = False) -> EventPage:
     """Return the next page of retained events after sequence number `since`.
 
     Sequence numbers are consecutive, so a gap before the first event means that events were lost. If `since` is 0, the
@@ -154,7 +154,7 @@ def page(state: State, since: int, *, from_first: bool = False) -> EventPage:
     return EventPage(page_events, page_events[-1].seq if page_events else last_seq, lost)
 
 
-def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> EventPage:
+def read_first_event_page(state: State, query: EventQuery, choice: Choice, since: int) -> EventPage:
     """Return the first page of an event stream.
 
     Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
@@ -165,7 +165,7 @@ def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> E
         raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
     requested_configs(state, query.config)
     if since:
-        return page(state, since)
+        return read_event_page(state, since)
     if query.last:
         newest_first = filter(choice, queries.newest_events(state))
         first = next(islice(newest_first, query.last - 1, None), None)
@@ -174,7 +174,7 @@ def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> E
         begin_ms = state.now_ms - round(query.max_age_seconds * 1000)
         older = (event.seq for event in queries.newest_events(state) if event.at_ms < begin_ms)
         since = max(since, next(older, 0))
-    return page(state, since, from_first=query.max_age_seconds > 0)
+    return read_event_page(state, since, from_first=query.max_age_seconds > 0)
 
 
 def encode_ndjson(event: Event) -> bytes:
@@ -188,7 +188,7 @@ def encode_sse(event: Event) -> bytes:
 @router.get(
     "/events",
     dependencies=[READ, STREAM],
-    responses=produces(
+    responses=declare_response_media(
         {
             NDJSON: "One event per line, oldest first.",
             SSE: "Server-sent events, selected with `Accept: text/event-stream`. Resume with `Last-Event-ID`.",
@@ -220,7 +220,7 @@ async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingRespon
     follow = query.follow or sse
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
     # Read the first page before sending the response headers, so that a failure can still return an error status.
-    first = await services.replica.read(lambda state: first_page(state, query, event_filter, since))
+    first = await services.replica.read(lambda state: read_first_event_page(state, query, event_filter, since))
     stream = event_stream(services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse)
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
@@ -255,7 +255,7 @@ async def event_stream(
             await replica.wait_for(read.index + 1, min(1.0, max(deadline - now, MIN_POLL_INTERVAL_S)))
         after = event_page.seq
         try:
-            read = await replica.read(lambda state, after=after: page(state, after))  # type: ignore[misc]
+            read = await replica.read(lambda state, after=after: read_event_page(state, after))  # type: ignore[misc]
         except ReplicaError as error:
             # The response headers are already sent, so end the stream. The client can resume on another node from its
             # last `seq`.

@@ -11,13 +11,13 @@ from fastapi import APIRouter, Response
 from msgspec.structs import replace
 
 from executors.agent.interactive.play import TooManyPlayRequests
-from executors.agent.interactive.show import NotShown, TooManyShowRequests
+from executors.agent.interactive.show import GameDisplayError, TooManyShowRequestsError
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
 from ringrift_cluster.api.admission.players import resolve_model, short_names
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request
+from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.artifacts import validate_digest
@@ -79,7 +79,7 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
             if node == own_node_id:
                 break
             try:
-                return as_response(await forward_request(call, node, request))
+                return to_streaming_response(await forward_request(call, node, request))
             except Problem as problem:
                 if problem.code != "unreachable":
                     raise
@@ -90,11 +90,11 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
         game_positions = await read_game(digest, query.number, WAIT_S)
     except TimeoutError:
         raise Problem("saturated", "the game is still being read; retry shortly") from None
-    except TooManyShowRequests as error:
+    except TooManyShowRequestsError as error:
         raise Problem("busy", str(error)) from None
-    except NotShown as error:
+    except GameDisplayError as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
-    return ShownGame(digest, query.number, positions.result(game_positions[-1]), game_positions)
+    return ShownGame(digest, query.number, positions.describe_game_result(game_positions[-1]), game_positions)
 
 
 @router.post(
@@ -127,7 +127,7 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
             return (
                 await _play_locally(call, model, body)
                 if node == own_node_id
-                else as_response(await forward_request(call, node, request))
+                else to_streaming_response(await forward_request(call, node, request))
             )
         except Problem as error:
             if error.code in ("saturated", "not_played", "bad_move", Code.INVALID):
@@ -136,7 +136,7 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     raise problem
 
 
-async def _play_locally(call: Call, model: Model, body: Playing) -> Played:
+async def _play_locally(call: RequestContext, model: Model, body: Playing) -> Played:
     """Compute the model's reply on this node. Raises Problem."""
     if call.services.files.play is None:
         raise Problem("unreachable", "cannot run the model: this node runs no jobs")
@@ -150,7 +150,7 @@ async def _play_locally(call: Call, model: Model, body: Playing) -> Played:
         raise Problem("bad_move", str(error)) from None
     except NoTurn as error:
         raise Problem("not_played", f"cannot play against {model.config} g{model.generation}: {error}") from None
-    result = "" if turns[-1].moves else positions.result(turns[-1]) or "the game is over"
+    result = "" if turns[-1].moves else positions.describe_game_result(turns[-1]) or "the game is over"
     moves = [*body.moves, *(turn.choice for turn in turns[:-1])]
     return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 

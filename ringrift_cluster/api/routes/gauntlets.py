@@ -6,13 +6,13 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.match_plans import page_of_tests
-from ringrift_cluster.api.admission.players import Roster, short_names
+from ringrift_cluster.api.admission.players import PlayerNameResolver, short_names
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import check_status, read_state
+from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, new_resource_id, record_act
+from ringrift_cluster.api.writes import commit_command, new_resource_id, record_audit_event
 from ringrift_cluster.controllers.evaluation import calibration
-from ringrift_cluster.controllers.evaluation.gauntlets import new_test
+from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
@@ -21,7 +21,7 @@ from statemachine import queries
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
-from statemachine.evaluation.abtests import difference
+from statemachine.evaluation.abtests import estimate_elo_difference
 from statemachine.evaluation.samples import build_sample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.state import State
@@ -29,12 +29,14 @@ from statemachine.state import State
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 
-def statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+def sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     config = state.config(gauntlet.spec.config)
     calibrated = calibration.read(state, config, gauntlet) if config else None
     sample = build_sample(gauntlet.tally, gauntlet.histogram)
-    reading = sprt.evaluate(gauntlet, calibrated.equal if calibrated else None)
-    elo_difference = difference(sample.against(calibrated.equal) if calibrated else sample, INTERVAL_ERROR)
+    reading = sprt.evaluate_sprt(gauntlet, calibrated.equal if calibrated else None)
+    elo_difference = estimate_elo_difference(
+        sample.calibrated_against(calibrated.equal) if calibrated else sample, INTERVAL_ERROR
+    )
     sprt_values = (reading.llr, reading.lower, reading.upper)
     return Statistic(
         *(round(x, 3) for x in sprt_values),
@@ -45,19 +47,19 @@ def statistic(state: State, gauntlet: Gauntlet) -> Statistic:
 CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
 
 
-def to_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
+def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
     """Build the command that starts the requested gating match, with defaults from the config's settings.
 
     Raises Problem if there is no model to evaluate or no opponent.
     """
-    roster = Roster(state, body.config)
+    roster = PlayerNameResolver(state, body.config)
     gate = roster.config().gate
-    candidates = queries.candidates(state, body.config)
+    candidates = queries.candidate_digests(state, body.config)
     model = roster.model(body.model) if body.model else candidates[-1] if candidates else None
     if model is None:
         message = f"config {body.config} has no candidate awaiting evaluation; specify a model, such as champion or g12"
         raise Problem(Code.NOT_FOUND, message)
-    champion = queries.champion(state, body.config)
+    champion = queries.champion_digest(state, body.config)
     opponent = roster.find(body.opponent) if body.opponent else f"{champion}@{gate.harness}" if champion else ""
     if not opponent:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
@@ -65,7 +67,7 @@ def to_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
     if state.cluster.feature_level < 2:
         # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
         max_games = max(max_games, gate.floor_games)
-    test = new_test(gate, name, body.config, model, opponent, max_games)
+    test = build_gating_match_command(gate, name, body.config, model, opponent, max_games)
     return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, max_games))
 
 
@@ -83,21 +85,23 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     least `gate.floor_games` games.
     """
     name = new_resource_id(call, body.gauntlet_id, "gauntlet")
-    outcome = await commit(call, await read_state(call, lambda state: to_command(state, body, name)))
+    outcome = await commit_command(
+        call, await read_state(call, lambda state: build_start_gauntlet_command(state, body, name))
+    )
     if body.reason and "repeat" not in outcome.result:
-        await record_act(call, "gauntlet.start", f"{name}: {body.reason}", unnamed="somebody")
+        await record_audit_event(call, "gauntlet.start", f"{name}: {body.reason}", unnamed="somebody")
     return outcome
 
 
 @router.get("/gauntlet/results", dependencies=[READ])
 def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
     """List gating matches, newest first."""
-    check_status(query.status, GauntletStatus)
+    validate_status_filter(query.status, GauntletStatus)
     gauntlets, after = page_of_tests(state.gauntlets, query)
     models = {
         player.partition("@")[0]
         for gauntlet in gauntlets
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
-    readings = {gauntlet.spec.gauntlet: statistic(state, gauntlet) for gauntlet in gauntlets}
+    readings = {gauntlet.spec.gauntlet: sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     return GauntletList(gauntlets, after, readings, short_names(state, models, None))

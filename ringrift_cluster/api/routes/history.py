@@ -8,13 +8,13 @@ from contextlib import suppress
 from fastapi import APIRouter, Response
 
 from executors.storage.disk_errors import DiskError
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request
+from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import split_commas
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.figures import counter_series_name, totals
+from ringrift_cluster.monitoring.figures import counter_series_name, cumulative_game_counters
 from ringrift_cluster.monitoring.history_store import MINUTE_S
 from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery
 from ringrift_cluster.protocol.problems import Problem
@@ -58,19 +58,19 @@ async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Re
         # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
         # stopped.
         with suppress(ReplicaError):
-            current_totals = (await call.services.replica.read(totals)).value
+            current_totals = (await call.services.replica.read(cumulative_game_counters)).value
             after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
     counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
     return History(first * MINUTE_S, step * MINUTE_S, series, call.services.trends(), counts)
 
 
-async def _forward_to_voter(call: Call) -> Response:
+async def _forward_to_voter(call: RequestContext) -> Response:
     """Forward the request to the leader, or to another voter if there is no leader."""
     status = call.services.replica.status()
     voters = [status.leader_id, *status.voters_heard, *status.voters]
     voter = next((name for name in voters if name and name != status.node_id), None)
     if voter is None:
         raise Problem("unreachable", "only voters store the metric history, and this node does not know any voter")
-    return as_response(
+    return to_streaming_response(
         await forward_request(call, voter, ForwardedRequest("GET", PATH, call.scope["query_string"].decode("latin-1")))
     )

@@ -13,24 +13,24 @@ from fastapi import APIRouter, Response
 from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
-from executors.jobs.logs import Logs, NoLogs, Stream
-from executors.tracking.reader import curves
+from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
+from executors.tracking.reader import build_loss_curves
 from executors.tracking.recorder import run_name
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (
     NOT_FORWARDED,
     ForwardedRequest,
     ForwardedResponse,
     NodeResponse,
-    as_response,
     forward_request,
     is_other_node,
+    to_streaming_response,
 )
-from ringrift_cluster.api.openapi import produces, refuses
+from ringrift_cluster.api.openapi import declare_response_media, refuses
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, commit_all
+from ringrift_cluster.api.writes import commit_all, commit_command
 from ringrift_cluster.compat import reports as old_reports
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
@@ -58,7 +58,7 @@ def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
 
     live_jobs = state.index.live_jobs
     names = live_jobs.get(query.peer, {}) if query.peer else (name for jobs in live_jobs.values() for name in jobs)
-    total = state.index.live_total
+    total = state.index.total_live_jobs
     if not query.ended:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
@@ -82,7 +82,7 @@ class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
 @router.get(
     "/jobs/{job_id:any}/log",
     dependencies=[READ, STREAM],
-    responses=produces({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
+    responses=declare_response_media({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
 )
 async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> StreamingResponse:
     """Get a job's log.
@@ -92,13 +92,13 @@ async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> Streami
     """
     try:
         await asyncio.to_thread(call.services.files.logs.folder, job_id)
-    except NoLogs:
-        return await _forwarded_log(call, job_id, query)
+    except JobLogsNotFound:
+        return await _fetch_remote_log(call, job_id, query)
     chunks = _read_local_log(call.services.files.logs, job_id, query)
     return StreamingResponse(chunks, media_type="text/plain; charset=utf-8")
 
 
-async def _read_local_log(logs: Logs, job_id: str, query: LogQuery) -> AsyncIterator[bytes]:
+async def _read_local_log(logs: JobLogReader, job_id: str, query: LogQuery) -> AsyncIterator[bytes]:
     try:
         if query.follow:
             async for chunk in logs.follow(job_id, query.stream, offset=query.offset):
@@ -106,14 +106,14 @@ async def _read_local_log(logs: Logs, job_id: str, query: LogQuery) -> AsyncIter
         else:
             text = await asyncio.to_thread(logs.tail, job_id, query.stream, query.tail)
             yield text.encode()
-    except NoLogs:
+    except JobLogsNotFound:
         # The log expired between the existence check and the read.
         return
 
 
-async def _forwarded_log(call: Call, job_id: str, query: LogQuery) -> ForwardedResponse:
+async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
-    node = await read_state(call, lambda state: _log_node(state, _require_job(state, job_id).peer))
+    node = await read_state(call, lambda state: _node_storing_logs(state, _require_job(state, job_id).peer))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
@@ -127,13 +127,15 @@ async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> Job
     Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
     on that node are included.
     """
-    job, node = await read_state(call, lambda state: (job := _require_job(state, job_id), _log_node(state, job.peer)))
+    job, node = await read_state(
+        call, lambda state: (job := _require_job(state, job_id), _node_storing_logs(state, job.peer))
+    )
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
-        return as_response(await forward_request(call, node, request))
+        return to_streaming_response(await forward_request(call, node, request))
     points = await asyncio.to_thread(call.services.files.losses.points, job.config, job.work)
     started_ms = round(points[0].at_s * 1000) if points else 0
-    return JobLosses(job.config, run_name(job.config, job.work), started_ms, curves(points, query.most))
+    return JobLosses(job.config, run_name(job.config, job.work), started_ms, build_loss_curves(points, query.most))
 
 
 @router.get("/jobs/{job_id:any}", dependencies=[READ])
@@ -143,7 +145,7 @@ def show(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     return JobView(job, state.work.get(job.work))
 
 
-def _log_node(state: State, peer: str) -> str:
+def _node_storing_logs(state: State, peer: str) -> str:
     """Return the node that stores the job logs of `peer`. For an SSH host, this is the host's gateway node."""
     host = state.host(peer)
     return peer if host is None else host.gateway
@@ -166,7 +168,7 @@ async def start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START
     Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
     `stop`.
     """
-    return await commit(call, ReportJob(job=body.job, fence=body.fence, actual=body.actual, at_ms=body.at_ms))
+    return await commit_command(call, ReportJob(job=body.job, fence=body.fence, actual=body.actual, at_ms=body.at_ms))
 
 
 @reports.post("/work/renew", dependencies=[NODE])
@@ -176,7 +178,7 @@ async def renew(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
     In the result, `over` lists jobs whose fencing token is no longer valid, which the worker must abandon. `stop` lists
     jobs that the worker should stop.
     """
-    return await commit(call, body)
+    return await commit_command(call, body)
 
 
 @reports.post("/work/complete", dependencies=[NODE])
@@ -191,7 +193,7 @@ async def complete(
     The body is a single completion or a list of up to 1000, each of which gets its own result. A worker that claimed
     its work item only once may send `work_id` and `result` instead of `job`, `fence` and `counts`.
     """
-    return await (commit_all(call, body) if isinstance(body, list) else commit(call, body))
+    return await (commit_all(call, body) if isinstance(body, list) else commit_command(call, body))
 
 
 @reports.post("/work/fail", dependencies=[NODE])
@@ -200,13 +202,13 @@ async def fail(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAIL
 
     The result is the work item's new status: `pending` if it was requeued, or `failed` if it will not be retried.
     """
-    return await commit(call, body)
+    return await commit_command(call, body)
 
 
 @reports.post("/work/release", dependencies=[NODE])
 async def release(call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
     """Release a claimed job that has not started."""
-    return await commit(call, body)
+    return await commit_command(call, body)
 
 
 @reports.post("/work/stop", dependencies=[SUBMIT])
@@ -215,7 +217,7 @@ async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.STOP
 
     The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued.
     """
-    return await commit(call, body)
+    return await commit_command(call, body)
 
 
 #: How long, and at what interval, to retry when the node that serves a followed log becomes unreachable.
@@ -225,7 +227,7 @@ TRANSIENT_CODES = NOT_FORWARDED | {"unreachable", "busy"}
 
 
 async def forward_log(
-    call: Call, node: str, path: str, params: dict[str, str], offset: int, *, follow: bool
+    call: RequestContext, node: str, path: str, params: dict[str, str], offset: int, *, follow: bool
 ) -> ForwardedResponse:
     """Stream the log that `node` serves at `path`, skipping the first `offset` bytes. Raises Problem."""
 
@@ -254,7 +256,7 @@ async def forward_log(
 
     current_response = await ask(offset)
     if not follow or current_response.head.status != 200:
-        return as_response(current_response)
+        return to_streaming_response(current_response)
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         nonlocal current_response

@@ -6,16 +6,16 @@ import asyncio
 
 from fastapi import APIRouter
 
-from ringrift_cluster.api.admission.players import CHAMPION, GENERATION, Roster
+from ringrift_cluster.api.admission.players import CHAMPION, GENERATION, PlayerNameResolver
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_once
+from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding
 from statemachine.alarms import deviations
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.matches import Match
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)
@@ -32,7 +32,7 @@ def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     """
     name, separator, engine = query.player.partition("@")
     if query.config and (name == CHAMPION or GENERATION.fullmatch(name)):
-        name = Roster(state, query.config).model(name)
+        name = PlayerNameResolver(state, query.config).model(name)
     player_filter = name + separator + engine
 
     def wanted(match: Match) -> bool:
@@ -48,7 +48,7 @@ def _matches_player(player_filter: str, participant: str) -> bool:
     """Return whether a filter matches a player by full name or by model digest prefix, with an optional `@engine`."""
     digest_prefix, separator, engine = player_filter.partition("@")
     return participant == player_filter or (
-        model_of(participant).startswith(digest_prefix) and participant.endswith(separator + engine)
+        participant_model_digest(participant).startswith(digest_prefix) and participant.endswith(separator + engine)
     )
 
 
@@ -60,9 +60,9 @@ async def compare(call: CurrentCall, query: Query[View]) -> NodeResults:
     played most recently.
     """
     pairs, audits = await read_state(
-        call, lambda state: (deviations.latest_pairs(state), list(deviations.audits(state))), query
+        call, lambda state: (deviations.recent_pair_results(state), list(deviations.repeated_evaluations(state))), query
     )
-    return NodeResults(await asyncio.to_thread(deviations.deviations, pairs), audits)
+    return NodeResults(await asyncio.to_thread(deviations.node_score_deviations, pairs), audits)
 
 
 @router.post("/matches/void", dependencies=[ADMIN])
@@ -74,4 +74,4 @@ async def void(call: CurrentCall, body: Body[NodeVoiding]) -> Outcome:
     """
     age_ms = round(body.max_age_seconds * 1000)
     since_ms = await read_state(call, lambda state: max(state.now_ms - age_ms, 0)) if age_ms else 0
-    return await commit_once(call, VoidNodeMatches(body.node_id, body.reason, since_ms), body.request_id)
+    return await commit_deduplicated(call, VoidNodeMatches(body.node_id, body.reason, since_ms), body.request_id)

@@ -17,22 +17,22 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu.health import Telemetry
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
-from executors.machine.host import Disk
+from executors.machine.host import DiskSpace
 from executors.text import numbers
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
-from ringrift_cluster.api.openapi import produces
+from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.alarms import all_alarms
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
-from statemachine.alarms.learning import last_metrics
-from statemachine.evaluation.elo import champion_among, config_results
+from statemachine.alarms.learning import latest_training_metrics
+from statemachine.evaluation.elo import config_results, find_champion_ranking
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
@@ -53,7 +53,7 @@ _CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Scrape(Collector):
+class ScrapeCollector(Collector):
     """The metric families of one scrape, as a collector that prometheus_client can serialize."""
 
     families: tuple[Metric, ...]
@@ -70,7 +70,7 @@ def counter(name: str, help_text: str, value: float) -> Metric:
     return CounterMetricFamily(f"ringrift_{name}", help_text, value=value)
 
 
-def labelled(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
+def labelled_metric_family(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
     family = GaugeMetricFamily(f"ringrift_{name}", help_text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)
@@ -83,7 +83,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     jobs = overview.live_jobs_by_type
     yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
     yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
-    yield labelled("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
+    yield labelled_metric_family("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
     not_ready_count = sum(alarm.count for alarm in alarms if alarm.kind == "not_ready")
     yield gauge(
         "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
@@ -98,7 +98,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     )
     yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
     yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
-    yield labelled("work_queue_items", "Retained work items by status", "status", work)
+    yield labelled_metric_family("work_queue_items", "Retained work items by status", "status", work)
     by_type = GaugeMetricFamily(
         "ringrift_work_queue_by_type", "Unfinished work items by type and status", labels=["work_type", "status"]
     )
@@ -108,7 +108,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     yield by_type
     waited = dict.fromkeys(overview.work_by_type, 0.0)
     waited |= {alarm.work_type: alarm.waited_ms / 1000 for alarm in alarms if alarm.kind == "stalled"}
-    yield labelled(
+    yield labelled_metric_family(
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
     yield gauge("selfplay_jobs_running", "Active self-play jobs", jobs.get("selfplay", 0))
@@ -118,7 +118,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
         "Active self-play jobs (a gauge, despite its legacy name)",
         jobs.get("selfplay", 0),
     )
-    yield labelled("live_jobs", "Active jobs by work type", "work_type", jobs)
+    yield labelled_metric_family("live_jobs", "Active jobs by work type", "work_type", jobs)
     for name, help_text in (
         ("games", "Self-play games recorded"),
         ("positions", "Game positions recorded"),
@@ -144,7 +144,7 @@ def learning_metrics(training_metrics: Mapping[str, Mapping[str, str]], alarms: 
         for name, text in metrics.items():
             if name.endswith("_loss"):
                 with suppress(ValueError):
-                    losses.add_metric([config, name.removesuffix("_loss")], numbers.value(text))
+                    losses.add_metric([config, name.removesuffix("_loss")], numbers.parse_finite_number(text))
     yield losses
     stalled_configs = sum(alarm.count for alarm in alarms if alarm.kind == "not_learning")
     yield gauge(
@@ -163,7 +163,7 @@ def rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
     )
     games = GaugeMetricFamily("ringrift_elo_games_played", "Games used to compute the champion's rating", labels=labels)
     for config, ranks in tables.items():
-        champion = champion_among(ranks)
+        champion = find_champion_ranking(ranks)
         if champion is None:
             continue
         match = _CONFIG.match(config)
@@ -197,11 +197,11 @@ def node_metrics(services: Services) -> Iterator[Metric]:
     yield gauge("agent_healthy", "1 if this node's agent is healthy", float(agent.healthy))
     yield gauge("agent_takes_work", "1 if this node accepts jobs", float(agent.healthy and not agent.not_ready))
     yield gauge("agent_jobs_active", "Active jobs on this node's agent", agent.jobs_active)
-    yield labelled(
+    yield labelled_metric_family(
         "loop_age_seconds", "Time since a background loop's last iteration", "loop", services.process.loop_ages()
     )
     loops = services.process.loops()
-    yield labelled(
+    yield labelled_metric_family(
         "loop_success_ratio",
         "Fraction of a background loop's runs that succeeded",
         "loop",
@@ -214,7 +214,7 @@ def node_metrics(services: Services) -> Iterator[Metric]:
             yield gauge(name, "Internal gauge of this node", value)
 
 
-def machine_metrics(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
+def machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
     """Yield resource metrics for this node's whole machine, including usage by other processes."""
     memory, times = psutil.virtual_memory(), psutil.cpu_times()
     yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
@@ -229,10 +229,10 @@ def machine_metrics(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
     )
 
 
-def gpu_metrics(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
+def gpu_metrics(gpus: Sequence[GpuTelemetry]) -> Iterator[Metric]:
     """Yield metrics for this node's GPUs, labelled by UUID. Values that a GPU does not report are omitted."""
 
-    def each(name: str, help_text: str, value: Callable[[Telemetry], float | None]) -> Metric:
+    def each(name: str, help_text: str, value: Callable[[GpuTelemetry], float | None]) -> Metric:
         family = GaugeMetricFamily(f"ringrift_gpu_{name}", help_text, labels=["gpu"])
         for device in gpus:
             sample = value(device)
@@ -252,7 +252,9 @@ def gpu_metrics(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
         "1 while waiting for a finished job's GPU memory to be freed",
         lambda device: float(device.settling),
     )
-    yield read("busy_ratio", "GPU utilization, from 0 to 1", lambda reading: _ratio(reading.utilization_percent))
+    yield read(
+        "busy_ratio", "GPU utilization, from 0 to 1", lambda reading: _percent_to_ratio(reading.utilization_percent)
+    )
     yield read("temperature_celsius", "GPU temperature", lambda reading: reading.temperature_c)
     yield read("power_watts", "GPU power draw", lambda reading: reading.power_w)
     yield each("power_limit_watts", "GPU power limit", lambda device: device.gpu.power_limit_w or None)
@@ -261,7 +263,7 @@ def gpu_metrics(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
     yield read("processes", "Processes using the GPU", lambda reading: len(reading.processes))
 
 
-def _ratio(percent: int | None) -> float | None:
+def _percent_to_ratio(percent: int | None) -> float | None:
     return None if percent is None else percent / 100
 
 
@@ -288,7 +290,9 @@ def request_metrics(services: Services) -> Iterator[Metric]:
     yield gauge("api_streams_open", "Open streaming responses", services.load.streams)
 
 
-@router.get("/metrics", dependencies=[READ], responses=produces({"text/plain": "The Prometheus text format."}))
+@router.get(
+    "/metrics", dependencies=[READ], responses=declare_response_media({"text/plain": "The Prometheus text format."})
+)
 async def metrics(call: CurrentCall) -> Response:
     """Get metrics in the Prometheus text format.
 
@@ -307,17 +311,17 @@ async def metrics(call: CurrentCall) -> Response:
         *gpu_metrics(services.gpus()),
         *request_metrics(services),
     )
-    registry.register(Scrape(families))
+    registry.register(ScrapeCollector(families))
     return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
 
-async def _state_metrics(call: Call) -> tuple[Metric, ...]:
+async def _state_metrics(call: RequestContext) -> tuple[Metric, ...]:
     """Return the metrics derived from the cluster state, or none if the state cannot be read."""
 
     def ask(state: State) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
-        overview = queries.overview(state)
+        overview = queries.cluster_overview(state)
         rated_configs = list(overview.champions)[:MAX_RATED_CONFIGS]
-        training_metrics = {name: last_metrics(state, name) for name in rated_configs}
+        training_metrics = {name: latest_training_metrics(state, name) for name in rated_configs}
         return overview, all_alarms(state), [config_results(state, name) for name in rated_configs], training_metrics
 
     try:
@@ -329,6 +333,6 @@ async def _state_metrics(call: Call) -> tuple[Metric, ...]:
     return (*cluster_metrics(overview, alarms), *learning_metrics(training_metrics, alarms), *rating_metrics(ratings))
 
 
-def _disk_usage(directory: Path) -> Disk:
+def _disk_usage(directory: Path) -> DiskSpace:
     usage = shutil.disk_usage(directory)
-    return Disk(usage.free, usage.total)
+    return DiskSpace(usage.free, usage.total)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from executors.jobs.templates import seed_for_work
-from ringrift_cluster.api.admission.players import Roster, resolve_model, short_names
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.admission.players import PlayerNameResolver, resolve_model, short_names
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, paginate, read_state
+from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once
+from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.models import (
@@ -29,13 +29,13 @@ from ringrift_cluster.protocol.models import (
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.models import KeepModel, PromoteModel, ReproduceModel, RollbackModel
 from statemachine.errors import Code
-from statemachine.evaluation.abtests import difference
+from statemachine.evaluation.abtests import estimate_elo_difference
 from statemachine.evaluation.samples import build_sample
 from statemachine.models import lineage, reproductions
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
-from statemachine.tallies import flipped, total_games, wins_draws_losses
+from statemachine.tallies import swap_player_sides, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 from statemachine.work import project_versions
 
@@ -47,7 +47,7 @@ MAX_OPPONENTS = 30
 @router.get("/models", dependencies=[READ])
 def listing(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
     """List models, newest first."""
-    check_status(query.status, ModelStatus)
+    validate_status_filter(query.status, ModelStatus)
     models, after = paginate(
         state.models, query, lambda model: query.config in ("", model.config) and query.status in ("", model.status)
     )
@@ -65,27 +65,34 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     model = state.models[resolve_model(state, digest, query.config)]
     derivation = lineage.model_lineage(state, model.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
-    opponents = (model_of(test.spec.opponent) for test in gauntlets)
+    opponents = (participant_model_digest(test.spec.opponent) for test in gauntlets)
     opponent_results = _opponent_results(state, model)
     names = short_names(
         state,
-        (model.digest, model.parent, *opponents, *(model_of(opponent.player) for opponent in opponent_results)),
+        (
+            model.digest,
+            model.parent,
+            *opponents,
+            *(participant_model_digest(opponent.player) for opponent in opponent_results),
+        ),
         derivation,
     )
-    return ModelView(model, gauntlets, derivation, names, reproductions.missing(state, model), opponent_results)
+    return ModelView(
+        model, gauntlets, derivation, names, reproductions.reproduction_obstacle(state, model), opponent_results
+    )
 
 
 def _opponent_results(state: State, model: Model) -> list[Opponent]:
     """Return a model's results against its most frequent opponents, whichever search settings it played with."""
-    standings = state.index.standings.get(state.index.game_of(model.config), {})
+    standings = state.index.standings.get(state.index.root_config(model.config), {})
     # Each key contains both players, so the many unrelated pairs can be skipped cheaply.
     pairings = [standings[key] for key in standings if model.digest in key and standings[key].tally]
     pairings.sort(key=lambda pairing: -total_games(pairing.tally))
     opponents = []
     for pairing in pairings[:MAX_OPPONENTS]:
         result = MatchResult(pairing.a, pairing.b, pairing.tally, pairing.histogram)
-        own_result = result if model_of(pairing.a) == model.digest else flipped(result)
-        elo_difference = difference(build_sample(own_result.tally, own_result.histogram), INTERVAL_ERROR)
+        own_result = result if participant_model_digest(pairing.a) == model.digest else swap_player_sides(result)
+        elo_difference = estimate_elo_difference(build_sample(own_result.tally, own_result.histogram), INTERVAL_ERROR)
         elo_values = (round(x, 1) for x in (elo_difference.elo, elo_difference.low, elo_difference.high))
         opponents.append(Opponent(own_result.b, *wins_draws_losses(own_result.tally), *elo_values))
     return opponents
@@ -99,7 +106,7 @@ async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
     data is exempt from retention limits.
     """
     model = await read_state(call, lambda state: resolve_model(state, body.model, body.config))
-    return await commit(call, KeepModel(model=model, keep=body.keep, reason=body.reason))
+    return await commit_command(call, KeepModel(model=model, keep=body.keep, reason=body.reason))
 
 
 @router.post("/models/reproduce", dependencies=[SUBMIT])
@@ -120,7 +127,7 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
     id_suffix = (call.header(REQUEST_ID) or call.services.new_id())[-8:]
     name = body.work_id or f"reproduction-{model.config}-g{model.generation}-{id_suffix}"
     command = ReproduceModel(model=model.digest, work=name, seed=seed, candidate=body.candidate)
-    outcome = await commit(call, command)
+    outcome = await commit_command(call, command)
     return Remade(name, outcome.result["status"], notes, outcome.index)
 
 
@@ -150,7 +157,7 @@ async def promote(call: CurrentCall, body: Body[Promotion]) -> Outcome:
     evidence = Evidence(kind="operator", note=body.reason)
     model, champion = await _model_and_champion(call, body)
     command = PromoteModel(config=body.config, model=model, previous=body.previous or champion, evidence=evidence)
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
 @router.post("/models/rollback", dependencies=[ADMIN])
@@ -161,13 +168,13 @@ async def rollback(call: CurrentCall, body: Body[Rollback]) -> Outcome:
     if not previous:
         raise Problem(Code.NOT_FOUND, f"config {body.config!r} has no champion to roll back from")
     command = RollbackModel(config=body.config, model=model, previous=previous, reason=body.reason)
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
-async def _model_and_champion(call: Call, body: Promotion) -> tuple[str, str]:
+async def _model_and_champion(call: RequestContext, body: Promotion) -> tuple[str, str]:
     """Return the digests of the requested model and the current champion. The latter is empty if there is none."""
 
     def ask(state: State) -> tuple[str, str]:
-        return Roster(state, body.config).model(body.model), state.index.champions.get(body.config, "")
+        return PlayerNameResolver(state, body.config).model(body.model), state.index.champions.get(body.config, "")
 
     return await read_state(call, ask)

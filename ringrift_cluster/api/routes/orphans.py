@@ -10,12 +10,12 @@ from fastapi import APIRouter
 from executors.agent.artifacts.object_store import StoreMisconfigured
 from executors.agent.artifacts.orphans import OrphanHolder
 from executors.storage.store import BlobError
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import feature_level_errors
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_all, record_act
+from ringrift_cluster.api.writes import commit_all, record_audit_event
 from ringrift_cluster.protocol.base import Outcomes
 from ringrift_cluster.protocol.orphans import (
     PAGE_FILES,
@@ -40,11 +40,11 @@ async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
 
     Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
     """
-    holder = _holder(call, query.holder or call.services.replica.status().node_id)
+    holder = _find_orphan_holder(call, query.holder or call.services.replica.status().node_id)
     if holder is None:
         return OrphanPage(examined=False)
     digests = sorted(digest for digest in await holder.orphans() if digest > query.after)
-    with _bucket_errors():
+    with _translate_bucket_errors():
         page = await holder.describe(digests[:PAGE_FILES])
     return OrphanPage(True, page, digests[PAGE_FILES - 1] if len(digests) > PAGE_FILES else "", holder.other_owner)
 
@@ -67,13 +67,13 @@ async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
 
     Files that are registered in this cluster are never deleted.
     """
-    holder = _holder(call, body.holder)
+    holder = _find_orphan_holder(call, body.holder)
     if holder is None:
         raise Problem(Code.NOT_FOUND, f"this node manages no orphaned files for {body.holder!r}; see GET /sync/orphans")
-    await record_act(call, "purge orphans", body.holder)
+    await record_audit_event(call, "purge orphans", body.holder)
     # The node uses its own token, not the caller's, to verify that the files are unregistered.
     caller_authorization.set("")
-    with _bucket_errors():
+    with _translate_bucket_errors():
         return PurgedOrphans(await holder.purge(body.digests))
 
 
@@ -87,19 +87,19 @@ async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBuc
     node = call.services.files.orphans()
     if node is None or node.bucket is None or node.bucket.name != body.holder:
         raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; check its `object_store` setting")
-    await record_act(call, "claim bucket", body.holder)
-    with _bucket_errors():
+    await record_audit_event(call, "claim bucket", body.holder)
+    with _translate_bucket_errors():
         await node.bucket.take_over()
     return ClaimedBucket(body.holder)
 
 
-def _holder(call: Call, name: str) -> OrphanHolder | None:
+def _find_orphan_holder(call: RequestContext, name: str) -> OrphanHolder | None:
     node = call.services.files.orphans()
     return node.holders().get(name) if node is not None else None
 
 
 @contextmanager
-def _bucket_errors() -> Iterator[None]:
+def _translate_bucket_errors() -> Iterator[None]:
     try:
         yield
     except StoreMisconfigured as error:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from fastapi import APIRouter, Response
 
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request, is_other_node
+from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, paginate, read_state
+from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_once
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View, build_response
 from ringrift_cluster.protocol.peers import (
     DrainedGpu,
@@ -69,7 +69,7 @@ async def drain(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
     """
     for_ms = round(body.for_seconds * 1000)
     command = DrainGpu(peer=body.node_id, gpu=body.gpu, drain=True, reason=body.reason, for_ms=for_ms)
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
 @gpus_router.post("/admin/gpus/undrain", dependencies=[ADMIN])
@@ -79,7 +79,7 @@ async def undrain(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
     This also applies to a GPU that its node drained as suspect. The GPU stays unavailable while the node still detects
     a fault.
     """
-    return await commit_once(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
+    return await commit_deduplicated(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
 
 
 router = APIRouter(tags=["nodes"], route_class=ApiRoute)
@@ -88,7 +88,7 @@ router = APIRouter(tags=["nodes"], route_class=ApiRoute)
 @router.get("/peers", dependencies=[READ])
 def listing(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     """List all known nodes."""
-    check_status(query.status, PeerStatus)
+    validate_status_filter(query.status, PeerStatus)
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
     alive = state.index.peers_by_status[PeerStatus.ALIVE]
     return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
@@ -104,7 +104,9 @@ async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
     if is_other_node(call, peer_id) and RELAYED_CALLER not in call.scope:
         if await read_state(call, lambda state: state.host(peer_id)) is not None:
             return GpuUses([])  # An SSH host has no agent to query.
-        return as_response(await forward_request(call, peer_id, ForwardedRequest("GET", f"/peers/{peer_id}/gpus")))
+        return to_streaming_response(
+            await forward_request(call, peer_id, ForwardedRequest("GET", f"/peers/{peer_id}/gpus"))
+        )
     uses = [
         build_response(
             GpuUse, telemetry, telemetry.gpu, telemetry.reading, gpu=telemetry.gpu.uuid, jobs=dict(telemetry.jobs)
@@ -124,8 +126,8 @@ def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
             Code.NOT_FOUND, f"no peer {peer_id!r} is known; dead nodes are removed after the retention period"
         )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
-    copies = last_copies.summarize(state, peer_id, last_copies.on_node(state, peer_id))
-    return PeerView(peer, jobs, Reasons(state).explain_node(peer), copies)
+    copies = last_copies.summarize_last_copies(state, peer_id, last_copies.last_copies_on_node(state, peer_id))
+    return PeerView(peer, jobs, SchedulingExplainer(state).explain_node(peer), copies)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))

@@ -7,14 +7,14 @@ from functools import cache
 from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
-from ringrift_cluster.api.reads import read_each
+from ringrift_cluster.api.reads import read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.pipeline import idle_stage
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
 from statemachine import queries
-from statemachine.evaluation.validations import untested
+from statemachine.evaluation.validations import candidates_with_failed_evaluation
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -29,16 +29,18 @@ async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
     For every config, the stages are listed in order: self-play, preprocessing, training and evaluation.
     """
 
-    # Cache `Reasons` so that the scheduling pass is computed once, not once per config.
-    cached_reasons = cache(Reasons)
+    # Cache `SchedulingExplainer` so that the scheduling pass is computed once, not once per config.
+    cached_reasons = cache(SchedulingExplainer)
 
     def of(state: State, key: str) -> Pipeline | None:
         config = state.config(key)
         if config is None:
             return None
-        return call.services.pipelines.get(state, key, lambda: pipeline(state, key, config, cached_reasons(state)))
+        return call.services.pipelines.get(
+            state, key, lambda: build_pipeline_status(state, key, config, cached_reasons(state))
+        )
 
-    pipelines = await read_each(call, lambda state: [*state.configs()], of, query)
+    pipelines = await read_state_per_key(call, lambda state: [*state.configs()], of, query)
     return PipelineStatus([entry for entry in pipelines if entry is not None])
 
 
@@ -46,27 +48,27 @@ async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
 MAX_MODELS = 16
 
 
-def pipeline(state: State, key: str, config: GameConfig, reasons: Reasons) -> Pipeline:
+def build_pipeline_status(state: State, key: str, config: GameConfig, reasons: SchedulingExplainer) -> Pipeline:
     """Return the status of a config's stages, in pipeline order."""
     names = ["selfplay", *(step.name for step in config.steps), "training", "evaluation"]
-    if not queries.champion(state, key):
+    if not queries.champion_digest(state, key):
         names = ["initial", *names]
     return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names])
 
 
-def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: Reasons) -> StageView:
-    running = sum(state.index.open_items(name, key, status) for status in LIVE_WORK)
-    pending = state.index.open_items(name, key, WorkStatus.PENDING)
+def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: SchedulingExplainer) -> StageView:
+    running = sum(state.index.count_open_items(name, key, status) for status in LIVE_WORK)
+    pending = state.index.count_open_items(name, key, WorkStatus.PENDING)
     if running:
         summary = f"{running} running"
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
         summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"
     else:
-        summary = idle_stage(state, key, config, name)
+        summary = explain_idle_stage(state, key, config, name)
     # Keep only the first line of a job's error output, which summarizes the failure.
     summary = summary.partition("\n")[0]
-    if name == "evaluation" and (failed := next(untested(state, key, MAX_MODELS), None)):
+    if name == "evaluation" and (failed := next(candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
         failure_reason = failed.reason.partition("\n")[0][:300]
         summary += f"; the last gating match of {failed.digest[:12]} failed and will be retried later: {failure_reason}"
     return StageView(name, running, pending, summary)

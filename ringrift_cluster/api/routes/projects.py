@@ -8,12 +8,12 @@ from collections.abc import Callable
 from fastapi import APIRouter
 
 from ringrift_cluster.api.admission import versions
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routes.settings import check_level
+from ringrift_cluster.api.routes.settings import check_feature_level
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_once
+from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, Selection, VersionView
@@ -23,7 +23,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
-from statemachine.work.project_versions import with_version
+from statemachine.work.project_versions import add_and_select_version
 
 router = APIRouter(tags=["projects"], route_class=ApiRoute)
 
@@ -80,7 +80,7 @@ async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
 
     def change(state: State) -> tuple[str, ProjectVersions]:
         old = state.project(body.project) or ProjectVersions((body.version,), body.version.digest, body.checkout)
-        return body.project, with_version(old, body.version, versions.required_versions(state))
+        return body.project, add_and_select_version(old, body.version, versions.required_versions(state))
 
     return await _commit_versions(call, change, body.request_id)
 
@@ -93,14 +93,14 @@ async def select(call: CurrentCall, body: Body[Selection]) -> Selected:
     """
 
     def change(state: State) -> tuple[str, ProjectVersions]:
-        project, version = versions.find(state, body.version, body.project)
-        return project, state.projects()[project].choose(version.digest)
+        project, version = versions.resolve_code_version(state, body.version, body.project)
+        return project, state.projects()[project].with_selected_version(version.digest)
 
     return await _commit_versions(call, change, body.request_id)
 
 
 async def _commit_versions(
-    call: Call, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str
+    call: RequestContext, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str
 ) -> Selected:
     """Commit the project versions that `change` returns, failing if another client modifies them concurrently."""
 
@@ -121,13 +121,13 @@ async def _commit_versions(
         call, ask, View(consistency=Consistency.LINEARIZABLE)
     )
     name = f"project/{project}"
-    await check_level(call, name, new_versions)
+    await check_feature_level(call, name, new_versions)
     if error:
         raise Problem(Code.INVALID, f"project {project}: {error}")
     command = ChangeSetting(
         name, settings_codec.encode(new_versions), expected_version=expected_version, by=call.caller.name
     )
-    outcome = await commit_once(call, command, request_id)
+    outcome = await commit_deduplicated(call, command, request_id)
     selected = new_versions.find(new_versions.selected)
     assert selected is not None  # `version_list_error` has verified that the version exists.
     return Selected(project, selected, previous, outcome.index)

@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, Query
-from ringrift_cluster.api.openapi import consumes, produces
+from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.base import build_response
 from ringrift_cluster.protocol.problems import Problem
@@ -47,7 +47,7 @@ class DelegatedResponse(Response):
     "/feed/snapshot",
     summary="Download the latest snapshot",
     dependencies=[NODE],
-    responses=produces(
+    responses=declare_response_media(
         {"application/octet-stream": "A snapshot file, which includes its own checksum."}, Code.NOT_FOUND, "busy"
     ),
 )
@@ -55,7 +55,7 @@ class DelegatedResponse(Response):
     "/feed/entries",
     summary="Stream committed Raft log entries after a given position",
     dependencies=[NODE],
-    responses=produces(
+    responses=declare_response_media(
         {MSGPACK: "A stream of log entries, each with the resulting state digest, and updates of this node's status."},
         Code.NOT_FOUND,
         Code.CONFLICT,
@@ -67,7 +67,7 @@ class DelegatedResponse(Response):
     "/feed/backup",
     summary="Download a snapshot of the current state",
     dependencies=[NODE],
-    responses=produces(
+    responses=declare_response_media(
         {"application/octet-stream": "A snapshot file that includes every write acknowledged before the request."},
         Code.NOT_FOUND,
         "busy",
@@ -96,10 +96,10 @@ class Patience(Struct, frozen=True, forbid_unknown_fields=True):
 @router.post(
     "/propose",
     dependencies=[READ],
-    responses=produces(
+    responses=declare_response_media(
         {MSGPACK: "A map of `index`, `term` and `results`: one tagged result (done or rejected) per command, in order."}
     ),
-    openapi_extra=consumes(MSGPACK),
+    openapi_extra=declare_binary_body(MSGPACK),
 )
 async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
     """Commit encoded commands to the Raft log.
@@ -155,7 +155,7 @@ async def state(call: CurrentCall) -> ReplicaStatus:
     return call.services.replica.status()
 
 
-def health(status: ReplicaStatus) -> str:
+def classify_connectivity(status: ReplicaStatus) -> str:
     """Classify this node's connectivity to the cluster as healthy, partial or unavailable."""
     if status.leader_id is None or status.halted:
         return "unavailable"
@@ -182,6 +182,6 @@ async def status(call: CurrentCall) -> RaftStatus:
         consensus_mode="raft",
         is_leader=replica_status.role == "leader",
         leader_address=call.services.leader_address(),
-        cluster_health=health(replica_status),
+        cluster_health=classify_connectivity(replica_status),
         timestamp=call.services.wall_ms() / 1000,
     )

@@ -10,7 +10,7 @@ from fastapi import APIRouter
 from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, Body, CurrentCall, Query
 from ringrift_cluster.api.forward import (
     FRAMES_MEDIA_TYPE,
@@ -18,13 +18,13 @@ from ringrift_cluster.api.forward import (
     ForwardedRequest,
     ForwardedResponse,
     as_framed_response,
-    as_response,
     forward_request,
+    response_with_deadline,
     send_directly,
+    to_streaming_response,
     voter_addresses,
-    with_deadline,
 )
-from ringrift_cluster.api.openapi import consumes, produces
+from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
 from ringrift_cluster.api.routes.voters import query_voter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.connections.limits import HANDLES_BODY_TIMEOUT
@@ -44,7 +44,7 @@ STATUS_TIMEOUT_S = 3.0
 RELAY_TIMEOUT_S = 30.0
 
 
-def _require_tunnel_server(call: Call) -> TunnelServer:
+def _require_tunnel_server(call: RequestContext) -> TunnelServer:
     tunnel = call.services.links.tunnel_server
     if tunnel is None:
         raise Problem(Code.NOT_FOUND, "this node is not a voter; only voters accept relay channels")
@@ -59,7 +59,7 @@ class Holder(Struct, frozen=True, forbid_unknown_fields=True):
 @router.get(
     "/relay/channel",
     dependencies=[NODE],
-    responses=produces(
+    responses=declare_response_media(
         {"application/octet-stream": "A stream of frames, one per request, for as long as the channel is open."},
         "busy",
         "other_site",
@@ -88,7 +88,9 @@ async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
     return ForwardedResponse(tunnel.frames(opened), leave, "application/octet-stream")
 
 
-@router.post("/relay/answers/{answer_id}", dependencies=[NODE], openapi_extra=consumes("application/octet-stream"))
+@router.post(
+    "/relay/answers/{answer_id}", dependencies=[NODE], openapi_extra=declare_binary_body("application/octet-stream")
+)
 async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
     """Send the response to a request that was received through a channel.
 
@@ -108,7 +110,7 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
 @router.post(
     "/relay/forward",
     dependencies=[READ, STREAM],
-    responses=produces(
+    responses=declare_response_media(
         {
             "application/json": "The target node's response, with its status code.",
             "text/plain": "The target node's response, if it is plain text.",
@@ -125,7 +127,7 @@ async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedRespon
     admin token also allows /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and /sync/bucket/claim.
     """
     if not body.framed:
-        return as_response(await forward_request(call, body.node_id, body.request))
+        return to_streaming_response(await forward_request(call, body.node_id, body.request))
     response = await send_directly(call, body.node_id, body.request)
     if response is None:
         raise Problem("no_channel", f"node {body.node_id!r} has no open channel to this voter")
@@ -179,7 +181,7 @@ def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summ
         f"/relay/{{node_id:any}}/{what}",
         summary=summary,
         dependencies=[READ],
-        responses=produces(
+        responses=declare_response_media(
             {"text/plain" if what == "metrics" else "application/json": f"The target node's response to GET /{what}."},
             "unreachable",
             statuses=(200, 503),
@@ -193,7 +195,7 @@ def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summ
                 response = await forward_request(call, node_id, request)
         except TimeoutError:
             raise Problem("unreachable", f"node {node_id!r} did not respond within {RELAY_TIMEOUT_S:g} s") from None
-        return as_response(with_deadline(response, RELAY_TIMEOUT_S))
+        return to_streaming_response(response_with_deadline(response, RELAY_TIMEOUT_S))
 
 
 _add_relay_route("health", "Check whether another node's process is alive")

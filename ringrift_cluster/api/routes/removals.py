@@ -9,7 +9,7 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_once
+from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.removals import FileRemoval
@@ -34,12 +34,12 @@ async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
     work items in `cancelled`.
     """
     view = View(consistency=Consistency.LINEARIZABLE)
-    artifacts = await read_state(call, lambda state: _candidates(state, body), view)
+    artifacts = await read_state(call, lambda state: _removal_candidates(state, body), view)
     command = RemoveArtifacts(body.reason or "removed by an operator", _resolve_digests(artifacts, body))
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
-def _candidates(state: State, body: FileRemoval) -> list[Artifact]:
+def _removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:
     return [
         artifact
         for artifact in state.artifacts.values()

@@ -24,20 +24,20 @@ from ringrift_cluster.protocol.schedule import (
     OfWork,
     Schedule,
 )
-from ringrift_cluster.scheduler.curriculum import LearningProgress, progress
+from ringrift_cluster.scheduler.curriculum import LearningProgress, learning_progress
 from ringrift_cluster.scheduler.fair_share import (
-    Balance,
-    Priority,
-    RunningUsage,
+    ConfigPriority,
+    FairShareBalance,
+    RunningJobUsage,
     ShareTracker,
+    config_priorities,
     config_shares,
-    priorities,
 )
-from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs
+from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs_per_node
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
-from statemachine.evaluation.elo import target_reached
+from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 
@@ -70,11 +70,13 @@ def ranking(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
 def build_schedule(state: State) -> Schedule:
     """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
-    progress_by_config = {key: progress(state, key) for key, config in state.configs().items() if config.enabled}
-    priority_by_config = priorities(state, progress_by_config)
+    progress_by_config = {
+        key: learning_progress(state, key) for key, config in state.configs().items() if config.enabled
+    }
+    priority_by_config = config_priorities(state, progress_by_config)
     nodes = node_cache_for(state)
     nodes.refresh(state)
-    balance = Balance(state, RunningUsage(jobs), config_shares(priority_by_config))
+    balance = FairShareBalance(state, RunningJobUsage(jobs), config_shares(priority_by_config))
     max_jobs = max_jobs_per_gpu(state)
     return Schedule(
         kinds=[
@@ -83,7 +85,7 @@ def build_schedule(state: State) -> Schedule:
             for kind, used in sorted(kinds.used.items())
         ],
         configs=_config_shares(state, balance, progress_by_config, priority_by_config, nodes.time),
-        nodes=_node_targets(state),
+        nodes=_node_job_targets(state),
         jobs_per_gpu={
             name: min(max_jobs(name), state.limits.jobs_per_gpu)
             for name in sorted({gpu.name for peer in state.peers.values() for gpu in peer.facts.gpus})
@@ -94,21 +96,21 @@ def build_schedule(state: State) -> Schedule:
                 record.config,
                 record.device,
                 record.sharers,
-                speeds.median(record),
+                speeds.median_games_per_hour(record),
                 len(record.games_per_hour),
             )
             for _, record in sorted(state.speeds.items())
         ],
-        lately=_diversity(state),
+        lately=_summarize_selfplay_diversity(state),
         disabled=[key for key, config in state.configs().items() if not config.enabled],
     )
 
 
 def _config_shares(
     state: State,
-    balance: Balance,
+    balance: FairShareBalance,
     progress_by_config: Mapping[str, LearningProgress],
-    priority_by_config: Mapping[str, Priority],
+    priority_by_config: Mapping[str, ConfigPriority],
     time: Callable[[str], float],
 ) -> list[ConfigShare]:
     target_shares = config_shares(priority_by_config)
@@ -135,7 +137,7 @@ def _config_shares(
             error=round(progress_by_config[key].error, 2) if progress_by_config[key].gpu_hours else None,
             held_back=failing.sentence(state.now_ms)
             if (failing := failing_selfplay(state, key))
-            else target_reached(state, key),
+            else target_reached_reason(state, key),
         )
         for key, priority in priority_by_config.items()
     ]
@@ -146,15 +148,15 @@ def _usage_fraction(value: float, claims: ShareTracker) -> float:
     return round(value / max(sum(claims.used.values()), 1.0), 4)
 
 
-def _node_targets(state: State) -> list[NodeTarget]:
+def _node_job_targets(state: State) -> list[NodeTarget]:
     """Return each node's target and current job counts. The target is the maximum over all enabled configs."""
     targets: Counter[str] = Counter()
-    for needs in {state.needs_of(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
-        targets |= Counter(target_jobs(state, needs))
+    for needs in {state.resource_needs(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
+        targets |= Counter(target_jobs_per_node(state, needs))
     return [NodeTarget(peer, targets[peer], len(state.index.live_jobs.get(peer, ()))) for peer in sorted(state.peers)]
 
 
-def _diversity(state: State) -> Diversity:
+def _summarize_selfplay_diversity(state: State) -> Diversity:
     """Summarize the variety of settings in recent self-play jobs, weighted by the number of games."""
     latest = (job for job in islice(reversed(state.jobs.values()), MAX_SCANNED_JOBS) if job.actual is Actual.SUCCEEDED)
     jobs = list(
@@ -163,11 +165,11 @@ def _diversity(state: State) -> Diversity:
     played = [_params_and_games(state, job) for job in jobs]
     return Diversity(
         jobs=len(jobs),
-        boards=_shares((params.get("board", "none"), games) for params, games in played),
-        players=_shares((params.get("players", "none"), games) for params, games in played),
-        engines=_shares((params.get("engine", "none"), games) for params, games in played),
-        difficulty=_shares((params.get("simulations", "none"), games) for params, games in played),
-        opponents=_shares((params.get("opponent", "itself"), games) for params, games in played),
+        boards=_game_shares_by_name((params.get("board", "none"), games) for params, games in played),
+        players=_game_shares_by_name((params.get("players", "none"), games) for params, games in played),
+        engines=_game_shares_by_name((params.get("engine", "none"), games) for params, games in played),
+        difficulty=_game_shares_by_name((params.get("simulations", "none"), games) for params, games in played),
+        opponents=_game_shares_by_name((params.get("opponent", "itself"), games) for params, games in played),
     )
 
 
@@ -180,7 +182,7 @@ def _params_and_games(state: State, job: Job) -> tuple[dict[str, str], int]:
     return {**params, **({"engine": engine} if engine else {})}, job.counts.get("games", 0)
 
 
-def _shares(played: Iterable[tuple[str, int]]) -> dict[str, float]:
+def _game_shares_by_name(played: Iterable[tuple[str, int]]) -> dict[str, float]:
     """Return each name's fraction of all games, for the 20 most frequent names in descending order."""
     counts = Counter[str]()
     for name, games in played:

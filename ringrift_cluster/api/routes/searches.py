@@ -9,20 +9,20 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.engines import heuristic_weights
-from executors.text.suggestions import nearest
-from ringrift_cluster.api.admission.work import template_errors, to_command, with_config_defaults
-from ringrift_cluster.api.call import Call
+from executors.text.suggestions import similar_ids_hint
+from ringrift_cluster.api.admission.work import build_add_work_command, template_errors, with_config_defaults
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_required_message
-from ringrift_cluster.api.reads import paginate, read_state, unknown_config
+from ringrift_cluster.api.reads import paginate, read_state, unknown_config_error
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit, new_resource_id
-from ringrift_cluster.controllers.evaluation.pairings import group_games
-from ringrift_cluster.controllers.experiments.heuristics import evaluation_of
-from ringrift_cluster.controllers.experiments.searches import SCORE, evaluation_params, file_item
-from ringrift_cluster.protocol.base import Outcome, as_text, build_response
+from ringrift_cluster.api.writes import commit_command, new_resource_id
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
+from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
+from ringrift_cluster.controllers.experiments.searches import SCORE, evaluation_params, weights_export_item_name
+from ringrift_cluster.protocol.base import Outcome, build_response, param_to_string
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.ranges import dimension
+from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
     Best,
     Candidate,
@@ -47,12 +47,12 @@ from statemachine.types import Dimension
 router = APIRouter(tags=["searches"], route_class=ApiRoute)
 
 
-def _evaluation(body: SearchStart, name: str) -> AddWork | None:
+def _build_evaluation_item(body: SearchStart, name: str) -> AddWork | None:
     if body.key and body.evaluation is not None:
         raise Problem(Code.INVALID, "specify either `evaluation` or the `config` whose heuristic to tune, but not both")
     if body.evaluation is None:
         return None
-    item = to_command(body.evaluation, name, 0)
+    item = build_add_work_command(body.evaluation, name, 0)
     games = {"games": str(body.games_per_eval)} if body.games_per_eval else {}
     return replace(item, params={**item.params, **games})
 
@@ -65,10 +65,10 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     job template reads these parameters as `{name}`. Repeating the same request with the same search ID has no effect.
     """
     name = new_resource_id(call, body.search_id, "search")
-    space = tuple(dimension(key, parameter) for key, parameter in body.space.items())
-    evaluation = _evaluation(body, name)
+    space = tuple(range_to_dimension(key, parameter) for key, parameter in body.space.items())
+    evaluation = _build_evaluation_item(body, name)
     if body.key:
-        space, evaluation = await read_state(call, lambda state: _heuristic_search(state, name, body, space))
+        space, evaluation = await read_state(call, lambda state: _heuristic_tuning_setup(state, name, body, space))
     elif not space:
         message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
         raise Problem(Code.INVALID, message)
@@ -82,15 +82,15 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         spare=body.spare,
         generations=body.generations,
         patience=body.patience,
-        target="" if body.target is None else as_text(body.target),
+        target="" if body.target is None else param_to_string(body.target),
         sigma_milli=round(1000 * body.sigma),
         seed=body.seed,
     )
     await _check_evaluation(call, command)
-    return await commit(call, command)
+    return await commit_command(call, command)
 
 
-def _heuristic_search(
+def _heuristic_tuning_setup(
     state: State, name: str, body: SearchStart, space: tuple[Dimension, ...]
 ) -> tuple[tuple[Dimension, ...], AddWork]:
     """Return the search space and the evaluation work item for tuning the weights of a config's heuristic."""
@@ -98,7 +98,7 @@ def _heuristic_search(
         return space or existing_spec.space, existing_spec.evaluation
     config, level = state.config(body.key), state.cluster.feature_level
     if config is None:
-        raise unknown_config(body.key, state.configs())
+        raise unknown_config_error(body.key, state.configs())
     if level < heuristics.LEVEL:
         message = f"tuning the weights of a heuristic {level_required_message(heuristics.LEVEL, level)}"
         raise Problem(Code.INVALID, message)
@@ -109,11 +109,11 @@ def _heuristic_search(
         raise Problem(Code.INVALID, message)
     if categorical := [parameter.name for parameter in space if parameter.choices]:
         raise Problem(Code.INVALID, f"parameter {categorical[0]!r} has choices, but heuristic weights must be numeric")
-    games = body.games_per_eval or config.gate.groups_per_job * group_games(config)
-    return space, evaluation_of(state, body.key, games)
+    games = body.games_per_eval or config.gate.groups_per_job * games_per_group(config)
+    return space, build_candidate_evaluation(state, body.key, games)
 
 
-async def _check_evaluation(call: Call, search: StartSearch) -> None:
+async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
     """Raise Problem if a new search's evaluation work items would be invalid for their job template."""
     state = call.services.replica.live_state()
     if search.evaluation is None or state is None or search.search in state.searches:
@@ -128,9 +128,9 @@ async def _check_evaluation(call: Call, search: StartSearch) -> None:
 
 def _abtest_id(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
-    item = state.work.get(file_item(search.spec.search))
+    item = state.work.get(weights_export_item_name(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
-    return heuristics.plan_name(job.outputs[0].digest) if job is not None and job.outputs else ""
+    return heuristics.weights_test_name(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
 def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
@@ -177,7 +177,7 @@ def status(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
 def _require_search(state: State, name: str) -> Search:
     search = state.searches.get(name)
     if search is None:
-        raise Problem(Code.NOT_FOUND, f"unknown search {name!r}{nearest(name, reversed(state.searches))}")
+        raise Problem(Code.NOT_FOUND, f"unknown search {name!r}{similar_ids_hint(name, reversed(state.searches))}")
     return search
 
 
@@ -188,7 +188,7 @@ async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
     Repeated reports are deduplicated. A value is rejected if it is for an earlier generation or differs from the value
     already reported.
     """
-    value = "" if body.fitness is None else as_text(body.fitness)
+    value = "" if body.fitness is None else param_to_string(body.fitness)
     command = TellCandidate(
         search=body.search_id,
         generation=body.generation,
@@ -197,7 +197,7 @@ async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
         failure=body.error,
         source=body.worker_id,
     )
-    return await commit(call, command)
+    return await commit_command(call, command)
 
 
 @router.post("/cmaes/cancel", dependencies=[SUBMIT])
@@ -206,7 +206,7 @@ async def cancel(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
 
     Its unfinished evaluations are cancelled. The best parameters found so far are kept.
     """
-    return await commit(call, EndSearch(body.search_id, SearchStatus.CANCELLED, body.reason or "cancelled"))
+    return await commit_command(call, EndSearch(body.search_id, SearchStatus.CANCELLED, body.reason or "cancelled"))
 
 
 @router.post("/cmaes/apply", dependencies=[ADMIN])
@@ -215,11 +215,11 @@ async def apply(call: CurrentCall, body: Body[SearchApply]) -> Outcome:
 
     Other parameters in the setting are preserved.
     """
-    command = await read_state(call, lambda state: _apply_command(state, body))
-    return await commit(call, command)
+    command = await read_state(call, lambda state: _build_apply_best_command(state, body))
+    return await commit_command(call, command)
 
 
-def _apply_command(state: State, body: SearchApply) -> ChangeSetting:
+def _build_apply_best_command(state: State, body: SearchApply) -> ChangeSetting:
     """Build the command that writes a search's best parameters to a setting."""
     search = _require_search(state, body.search_id)
     setting = state.settings.get(body.setting)

@@ -10,14 +10,14 @@ from msgspec import Raw
 
 from executors.drivers.ssh.address import host_address
 from executors.jobs import output_patterns, templates
-from executors.text.suggestions import nearest
+from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_once
+from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
@@ -27,7 +27,7 @@ from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemov
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.feature_levels import as_known_at, later_field
+from statemachine.feature_levels import as_known_at, first_unsupported_field
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -50,12 +50,12 @@ def setting_view(setting: Setting, level: int) -> SettingView:
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
-def default_view(name: str, level: int) -> SettingView | None:
+def default_setting_view(name: str, level: int) -> SettingView | None:
     """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
         return SettingView(name, Raw(msgspec.json.encode(as_known_at(st.Controller(), level))), 0, "", 0)
-    if name in settings_codec.KEYED or name not in settings_codec.groups_at(level):
+    if name in settings_codec.KEYED or name not in settings_codec.setting_groups_at_level(level):
         return None
     default = as_known_at(settings_codec.GROUPS[name](), level)
     return SettingView(name, Raw(msgspec.json.encode(default)), 0, "", 0)
@@ -71,7 +71,9 @@ async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
     stored_settings, level = await read_state(call, ask, query)
     stored_names = {setting.name for setting in stored_settings}
     defaults = [
-        default for name in settings_codec.GROUPS if name not in stored_names and (default := default_view(name, level))
+        default
+        for name in settings_codec.GROUPS
+        if name not in stored_names and (default := default_setting_view(name, level))
     ]
     return SettingList([*defaults, *(setting_view(setting, level) for setting in stored_settings)])
 
@@ -80,7 +82,7 @@ async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
 def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
     """Get a cluster setting."""
     setting, level = state.settings.get(name), state.cluster.feature_level
-    view = setting_view(setting, level) if setting else default_view(name, level)
+    view = setting_view(setting, level) if setting else default_setting_view(name, level)
     if view is None:
         group = name.partition("/")[0]
         if group in settings_codec.GROUPS and (required_level := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
@@ -92,11 +94,14 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
                 f"{branch.branch} is an experiment branch and inherits the settings of config/{parent}; "
                 f"run `ringrift-node branch show {parent} {branch.spec.group}` to see its overrides",
             )
-        valid_names, groups = settings_codec.names_at(level), settings_codec.groups_at(level)
+        valid_names, groups = (
+            settings_codec.describe_setting_names(level),
+            settings_codec.setting_groups_at_level(level),
+        )
         suggestion = (
             ""
             if name in groups
-            else nearest(name, [*groups, *(f"controller/{key}" for key in POLICIES), *state.settings])
+            else similar_ids_hint(name, [*groups, *(f"controller/{key}" for key in POLICIES), *state.settings])
         )
         raise Problem(Code.NOT_FOUND, f"unknown setting {name!r}{suggestion}; valid setting names are {valid_names}")
     return view
@@ -109,14 +114,14 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
     """
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if reason := setting_names.name_problem(name, level):
+    if reason := setting_names.misspelled_name_message(name, level):
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
         decoded = decode_setting(name, bytes(body.value).decode())
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    if reason := await read_state(call, lambda state: setting_names.key_problem(state, name, decoded)):
+    if reason := await read_state(call, lambda state: setting_names.misspelled_key_message(state, name, decoded)):
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
@@ -138,10 +143,10 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
             call, lambda state: versions.version_list_error(state, project, project_versions)
         ):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
-    await check_level(call, name, decoded)
+    await check_feature_level(call, name, decoded)
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
-    return await commit_once(call, command, body.request_id)
+    return await commit_deduplicated(call, command, body.request_id)
 
 
 @router.post("/settings/remove", dependencies=[ADMIN])
@@ -161,15 +166,15 @@ async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
     if not settings_codec.is_removable(name, level):
         required_level = settings_codec.REMOVAL_LEVELS["controller"]
         raise Problem(Code.INVALID, f"removing the setting {name} {level_required_message(required_level, level)}")
-    if not stored and (reason := setting_names.name_problem(name, level)):
+    if not stored and (reason := setting_names.misspelled_name_message(name, level)):
         raise Problem(Code.NOT_FOUND, reason)
-    return await commit_once(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
+    return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 
 
-async def check_level(call: Call, name: str, value: msgspec.Struct) -> None:
+async def check_feature_level(call: RequestContext, name: str, value: msgspec.Struct) -> None:
     """Raise Problem if the setting's value requires a higher feature level than the cluster's."""
     level = await read_state(call, lambda state: state.cluster.feature_level)
-    if (required_level := settings_codec.level_needed(name, value)) > level:
-        field = later_field(value, level)
+    if (required_level := settings_codec.required_feature_level(name, value)) > level:
+        field = first_unsupported_field(value, level)
         subject = f"{field} of the setting {name}" if field else f"the setting {name}"
         raise Problem(Code.INVALID, f"{subject} {level_required_message(required_level, level)}")

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 
 from executors.jobs import templates
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.errors import rejection_problem
-from ringrift_cluster.api.reads import paginate, read_each, read_state
+from ringrift_cluster.api.errors import rejection_to_problem
+from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import propose
-from ringrift_cluster.protocol.base import View, as_text
+from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import (
     WORK_TYPE,
@@ -62,14 +62,14 @@ async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentS
     """
     services = call.services
     at_ms, max_items = services.wall_ms(), services.limits.items
-    # Parse the potentially large participant list here, because `plan` runs on the consensus thread.
+    # Parse the potentially large participant list here, because `plan_tournament` runs on the consensus thread.
     participants = parse_participants(body)
-    hosts, commands = await read_state(call, lambda state: plan(state, body, participants, at_ms, max_items))
+    hosts, commands = await read_state(call, lambda state: plan_tournament(state, body, participants, at_ms, max_items))
     repeats = [False] * len(commands)
     if not body.dry_run:
         for number, result in enumerate(await propose(call, commands)):
             if isinstance(result, Rejected):
-                raise rejection_problem(result)
+                raise rejection_to_problem(result)
             repeats[number] = bool(result.value.get("repeat"))
     shards = [
         Shard(
@@ -94,9 +94,9 @@ async def status(call: CurrentCall, query: Query[SshTournamentQuery]) -> SshTour
     the response lists the tournaments.
     """
     if query.run_id:
-        return await read_state(call, lambda state: tournament(state, query.run_id), query)
+        return await read_state(call, lambda state: build_tournament_status(state, query.run_id), query)
     first_items, after = await read_state(call, lambda state: paginate(state.work, query, is_first_item), query)
-    return SshTournamentList(await read_each(call, lambda _: first_items, run_summary), after)
+    return SshTournamentList(await read_state_per_key(call, lambda _: first_items, summarize_tournament), after)
 
 
 @router.post("/ssh_tournament/cancel", dependencies=[SUBMIT])
@@ -111,7 +111,7 @@ async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTourn
     """
     # Use a linearizable read, because the tournament may have just been added through another node.
     items, _ = await read_state(
-        call, lambda state: run_items(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
+        call, lambda state: tournament_work_items(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
     )
     open_items = [item for item in items if item.status in OPEN_WORK]
     reason, by = body.reason or f"the tournament {body.run_id} was cancelled", call.caller.name
@@ -121,7 +121,7 @@ async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTourn
     cancelled = [item for item, result in zip(open_items, results, strict=True) if not isinstance(result, Rejected)]
     stopping = sum(item.status in LIVE_WORK for item in cancelled)
     index = call.index or 0
-    run_status = await read_state(call, lambda state: tournament(state, body.run_id).status)
+    run_status = await read_state(call, lambda state: build_tournament_status(state, body.run_id).status)
     return SshTournamentCancelled(body.run_id, run_status, len(cancelled), stopping, index)
 
 
@@ -143,7 +143,7 @@ def _int_param(item: Work, name: str) -> int:
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 0
 
 
-def run_items(state: State, run_id: str) -> tuple[list[Work], int]:
+def tournament_work_items(state: State, run_id: str) -> tuple[list[Work], int]:
     """Return a tournament's retained work items and its total item count. Raises Problem if the run is unknown."""
     first = state.work.get(work_id(run_id, 0))
     if first is None:
@@ -166,7 +166,7 @@ def _run_id(item: Work) -> str:
     return item.work.removeprefix("ssh-tournament/").partition("/")[0]
 
 
-def run_summary(state: State, first: Work) -> SshTournamentLine:
+def summarize_tournament(state: State, first: Work) -> SshTournamentLine:
     """Summarize the tournament whose first work item is `first`."""
     items, total = _items_from_first(state, first)
     by_status = Counter(item.status for item in items)
@@ -181,12 +181,12 @@ def _run_status(by_status: Counter[WorkStatus], total: int) -> str:
     return "cancelled" if by_status[WorkStatus.CANCELLED] else "failed"
 
 
-def tournament(state: State, run_id: str) -> SshTournament:
+def build_tournament_status(state: State, run_id: str) -> SshTournament:
     """Compute a tournament's status and standings. Raises Problem if the run is unknown."""
-    items, total = run_items(state, run_id)
+    items, total = tournament_work_items(state, run_id)
     scores: dict[tuple[str, str], Counter[str]] = {}
     for item in items:
-        scores.setdefault(_pair(item), Counter()).update(_score(state, item))
+        scores.setdefault(_item_participants(item), Counter()).update(_wins_draws_losses(state, item))
     pairs = [Pair(a, b, score.total(), score[WON], score[DRAWN], score[LOST]) for (a, b), score in scores.items()]
     by_status = Counter(item.status for item in items)
     return SshTournament(
@@ -203,11 +203,11 @@ def tournament(state: State, run_id: str) -> SshTournament:
     )
 
 
-def _pair(item: Work) -> tuple[str, str]:
+def _item_participants(item: Work) -> tuple[str, str]:
     return item.spec.params.get("participant_a", ""), item.spec.params.get("participant_b", "")
 
 
-def _score(state: State, item: Work) -> dict[str, int]:
+def _wins_draws_losses(state: State, item: Work) -> dict[str, int]:
     """Return the wins, draws and losses of a completed work item.
 
     Use the item's match record if there is one, and the item's own counts otherwise. A voided match contributes
@@ -222,14 +222,18 @@ def _score(state: State, item: Work) -> dict[str, int]:
     if match.voided:
         return {}
     score = wins_draws_losses(match.result.tally)
-    return dict(zip((WON, DRAWN, LOST), score if match.result.a == _pair(item)[0] else score[::-1], strict=True))
+    return dict(
+        zip((WON, DRAWN, LOST), score if match.result.a == _item_participants(item)[0] else score[::-1], strict=True)
+    )
 
 
 def _item_state(state: State, item: Work) -> ItemState:
     job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
     games = _int_param(item, "games")
     host, reason = (job.peer if job else ""), item.reason if item.status is not WorkStatus.COMPLETED else ""
-    return ItemState(item.work, *_pair(item), games, item.status, item.attempts, host, reason, item.failed_on)
+    return ItemState(
+        item.work, *_item_participants(item), games, item.status, item.attempts, host, reason, item.failed_on
+    )
 
 
 def _standings(pairs: Iterable[Pair]) -> list[Standing]:
@@ -266,7 +270,9 @@ def parse_participants(body: SshTournamentRun) -> list[str]:
     return names
 
 
-def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: int, max_items: int) -> list[AddWork]:
+def build_work_commands(
+    body: SshTournamentRun, names: list[str], needs: Needs, at_ms: int, max_items: int
+) -> list[AddWork]:
     """Build a tournament's work items deterministically. Raises Problem if there are more than `max_items`."""
     games_per_item = body.games_per_shard or body.games_per_matchup
     shards = len(names) * (len(names) - 1) // 2 * -(-body.games_per_matchup // games_per_item)
@@ -283,11 +289,11 @@ def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: i
         "shards": str(shards),
         "board": body.board,
         "players": str(body.num_players),
-        "think_time_scale": as_text(body.think_time_scale),
+        "think_time_scale": param_to_string(body.think_time_scale),
         "max_moves": str(body.max_moves),
-        "wilson_confidence": as_text(body.wilson_confidence),
+        "wilson_confidence": param_to_string(body.wilson_confidence),
         "nn_model_id": body.nn_model_id,
-        **{name: as_text(value) for name, value in body.params.items()},
+        **{name: param_to_string(value) for name, value in body.params.items()},
     }
     commands = []
     for number, ((a, b), count) in enumerate((pair, count) for pair in pairs for count in games):
@@ -309,7 +315,7 @@ def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: i
     return commands
 
 
-def plan(
+def plan_tournament(
     state: State, body: SshTournamentRun, names: list[str], at_ms: int, max_items: int
 ) -> tuple[list[str], list[AddWork]]:
     """Return a tournament's hosts and work items. Raises Problem for a missing prerequisite or a run ID conflict."""
@@ -325,7 +331,7 @@ def plan(
     template = state.template(body.template)
     if template is None:
         raise Problem(Code.NOT_FOUND, f"unknown setting template/{body.template}; add it or specify another template")
-    commands = to_commands(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
+    commands = build_work_commands(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
     existing_item = state.work.get(commands[0].work)
     if existing_item is None and (missing_params := templates.missing_placeholders(template, commands[0], ())):
         message = (

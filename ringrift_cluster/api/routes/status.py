@@ -132,22 +132,24 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 SELFPLAY_CONTROLLER = "population"
 
 
-def _healthy(loop: LoopStatus) -> bool:
+def _is_loop_healthy(loop: LoopStatus) -> bool:
     return not loop.enabled or not loop.last_error
 
 
-def _subscriptions(services: Services, status: ReplicaStatus, loops: dict[str, LoopStatus]) -> Subscriptions:
+def _build_subscription_status(
+    services: Services, status: ReplicaStatus, loops: dict[str, LoopStatus]
+) -> Subscriptions:
     follows_log = status.halted is None and status.ready and status.leader_id is not None
     flags = {
         "daemon_events": services.agent().healthy,
         "feedback_signals": follows_log,
-        "manager_events": follows_log and all(map(_healthy, loops.values())),
+        "manager_events": follows_log and all(map(_is_loop_healthy, loops.values())),
     }
     failed = [name for name, healthy in flags.items() if not healthy]
     return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
 
 
-def _legacy_loops(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
+def _legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
     """Map each loop name of the legacy orchestrator to the status of the loop that now does its work."""
     legacy_loops = {}
     for name, (done_by, description) in OLD_LOOPS.items():
@@ -173,8 +175,8 @@ def build_status(
     storage = services.files.storage()
     if storage is not None and storage.orphans and overview.cluster.feature_level < ORPHANS_LEVEL:
         # Below `ORPHANS_LEVEL`, the cluster state has no orphan counts, so a node can report only its own orphans.
-        alarms = (*alarms, orphans.alarm_for(storage.orphans))
-    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _healthy(loops[SELFPLAY_CONTROLLER])
+        alarms = (*alarms, orphans.build_orphan_alarm(storage.orphans))
+    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_loop_healthy(loops[SELFPLAY_CONTROLLER])
     return build_response(
         Status,
         overview.cluster,
@@ -201,8 +203,8 @@ def build_status(
             ),
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_legacy_loops(loops, status)},
-        event_subscription_status=_subscriptions(services, status, loops),
+        loops={**loops, **_legacy_loop_statuses(loops, status)},
+        event_subscription_status=_build_subscription_status(services, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
         digest=status.chain,
@@ -226,7 +228,7 @@ async def page(call: CurrentCall, query: Query[View]) -> Status:
     """
 
     def ask(state: State) -> tuple[Overview, AlertSummary]:
-        return queries.overview(state), call.services.worries.of(state)
+        return queries.cluster_overview(state), call.services.worries.of(state)
 
     view, (stalled, alarms) = await read_state(call, ask, query)
     return build_status(call.services, view, stalled, (*alarms, *call.services.trends()), call.index or 0)
@@ -235,7 +237,7 @@ async def page(call: CurrentCall, query: Query[View]) -> Status:
 @router.get("/progress", dependencies=[READ])
 def progress(state: CurrentState, query: Query[View]) -> LoopProgress:
     """Get the progress of the training pipeline."""
-    view = queries.overview(state)
+    view = queries.cluster_overview(state)
     counts = view.work_by_status
     return LoopProgress(
         totals=view.totals,

@@ -6,7 +6,7 @@ from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit
+from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.protocol.base import Outcome, Page, build_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.tokens import Joined, Joining, Made, NewToken, OwnToken, Revocation, TokenList, TokenView
@@ -58,7 +58,7 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
         expires_in_ms=round(body.expires_seconds * 1000),
         uses=body.uses,
     )
-    outcome = await commit(call, command)
+    outcome = await commit_command(call, command)
     return Made(body.name, body.scope, secret, int(outcome.result["expires_at_ms"]), outcome.index)
 
 
@@ -69,7 +69,7 @@ async def revoke(call: CurrentCall, body: Body[Revocation]) -> Outcome:
     Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
     token was already invalid.
     """
-    return await commit(call, RevokeToken(name=body.name, reason=body.reason))
+    return await commit_command(call, RevokeToken(name=body.name, reason=body.reason))
 
 
 @router.post("/tokens/join", dependencies=[JOIN])
@@ -84,5 +84,5 @@ async def join(call: CurrentCall, body: Body[Joining]) -> Joined:
             f"token {call.caller.name!r} has a different scope" if call.caller.name else "this node does not use tokens"
         )
         raise Problem(Code.INVALID, f"joining requires a join token, but {reason}")
-    outcome = await commit(call, RedeemToken(join=call.caller.name, peer=body.node_id, sha256=body.sha256))
+    outcome = await commit_command(call, RedeemToken(join=call.caller.name, peer=body.node_id, sha256=body.sha256))
     return Joined(node_token_name(body.node_id), outcome.index)

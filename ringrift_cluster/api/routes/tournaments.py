@@ -8,17 +8,17 @@ from fastapi import APIRouter
 from msgspec import structs
 
 from ringrift_cluster.api.admission.match_plans import (
-    PlanRows,
+    PlanDisplayData,
     cancel_plan,
     page_of_plans,
-    parse_format,
+    parse_tournament_format,
     read_plan,
-    record_games,
+    record_external_games,
     start_plan,
 )
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.reads import check_status, split_commas
+from ringrift_cluster.api.reads import split_commas, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
@@ -39,7 +39,7 @@ from ringrift_cluster.protocol.tournaments import (
 from statemachine.errors import Code
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import UNANCHORED_ELO
-from statemachine.evaluation.meetings import NOBODY, Line, Meeting, Results
+from statemachine.evaluation.meetings import NOBODY, MatchState, Results, StandingsRow
 from statemachine.evaluation.progress import read
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.tallies import ConfigResults
@@ -59,7 +59,7 @@ async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStart
 
     Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
     """
-    plan_format = parse_format(body.format)
+    plan_format = parse_tournament_format(body.format)
     player_names = split_commas(body.players if isinstance(body.players, str) else ",".join(body.players))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
@@ -77,10 +77,10 @@ async def bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournamen
     this tournament's games.
     """
     plan_rows = await read_plan(call, query.tournament_id, query, tests=False)
-    return await asyncio.to_thread(_tournament_view, plan_rows, await _ratings(call.services, plan_rows))
+    return await asyncio.to_thread(_tournament_view, plan_rows, await _relative_elo_ratings(call.services, plan_rows))
 
 
-def _tournament_view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
+def _tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = plan_rows.plan, plan_rows.plan.spec
     reading = read(plan, plan_rows.results)
     return Tournament(
@@ -99,12 +99,12 @@ def _tournament_view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -
     )
 
 
-def _standing_view(line: Line, elo: float | None, elo_error: float | None) -> Place:
+def _standing_view(line: StandingsRow, elo: float | None, elo_error: float | None) -> Place:
     points = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
     return Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
 
 
-def match_view(pairing: Meeting) -> MatchView:
+def match_view(pairing: MatchState) -> MatchView:
     status = "over" if pairing.over else "waiting" if pairing.a is None or pairing.b is None else "open"
     points = pairing.points_a / 2, pairing.points_b / 2
     return MatchView(
@@ -112,14 +112,14 @@ def match_view(pairing: Meeting) -> MatchView:
     )
 
 
-async def _ratings(services: Services, plan_rows: PlanRows) -> dict[str, tuple[float, float]]:
+async def _relative_elo_ratings(services: Services, plan_rows: PlanDisplayData) -> dict[str, tuple[float, float]]:
     """Return each player's Elo relative to the mean, with the half-width of its confidence interval.
 
     The result is empty if some players are not yet connected through common opponents, or if there are too many
     pairings to fit quickly.
     """
     results = plan_rows.results
-    if len(results) > MAX_RATED_PAIRINGS or not _connected(results):
+    if len(results) > MAX_RATED_PAIRINGS or not _results_connect_all_players(results):
         return {}
     table = ConfigResults(f"plan {plan_rows.plan.spec.plan}", tuple(results.values()), {})
     rankings = await services.ratings.of(table, pinned={})
@@ -127,7 +127,7 @@ async def _ratings(services: Services, plan_rows: PlanRows) -> dict[str, tuple[f
     return {ranking.participant: (ranking.elo - UNANCHORED_ELO, half_width * ranking.stderr) for ranking in rankings}
 
 
-def _connected(results: Results) -> bool:
+def _results_connect_all_players(results: Results) -> bool:
     """Return whether the results connect all players, directly or through common opponents."""
     groups: list[set[str]] = []
     for pair in ({result.a, result.b} for result in results.values()):
@@ -144,13 +144,13 @@ async def result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
     The games count toward the standings and the ratings. Submissions are deduplicated by `game_id`. The match must
     still be open.
     """
-    return await record_games(call, body, body.tournament_id, (body.a, body.b), tests=False, match=body.match)
+    return await record_external_games(call, body, body.tournament_id, (body.a, body.b), tests=False, match=body.match)
 
 
 @router.get("/tournament/list", dependencies=[READ])
 def listing(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
-    check_status(query.status, PlanStatus)
+    validate_status_filter(query.status, PlanStatus)
     plans, after = page_of_plans(state, query, tests=False)
     return TournamentList([_tournament_summary(plan) for plan in plans], after)
 

@@ -7,10 +7,10 @@ from fastapi import APIRouter
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, STREAM, Body, CurrentCall
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
-from ringrift_cluster.api.openapi import produces
+from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.trials import TemplateTrial
-from ringrift_cluster.api.writes import record_act
+from ringrift_cluster.api.writes import record_audit_event
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.trials import Try
@@ -23,7 +23,7 @@ router = APIRouter(tags=["workload"], route_class=ApiRoute)
 @router.post(
     "/workload/try",
     dependencies=[ADMIN, STREAM],
-    responses=produces(
+    responses=declare_response_media(
         {"application/x-ndjson": "One line each for the start, every progress update, and the result."}, "unreachable"
     ),
 )
@@ -44,7 +44,7 @@ async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
         raise Problem(Code.NOT_FOUND, "cannot run the template: this node runs no jobs")
     _reject_concurrent_trial(services)
     node, template = services.replica.status().node_id, _decode_template(body)
-    await record_act(call, "workload.try", node)
+    await record_audit_event(call, "workload.try", node)
     # Check again, because another trial may have started during the await.
     _reject_concurrent_trial(services)
     services.trial = trial = TemplateTrial(node, files.trials, template, body, files.program_env_file)

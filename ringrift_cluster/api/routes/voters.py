@@ -12,11 +12,11 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Struct, structs
 
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import REQUEST_ID, record_act
+from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
 from ringrift_cluster.config.members import voter_count_warning, voter_urls_from_state
 from ringrift_cluster.protocol.base import build_response
 from ringrift_cluster.protocol.problems import Problem, read_problem
@@ -65,7 +65,7 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
     services, replica = call.services, call.services.replica
     status = replica.status()
     if status.role == "leader" or query.local:
-        return _voter_list(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
+        return _build_voter_list(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
     leader = services.leader_address()
     if leader is not None and (
         leader_view := await query_voter(call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
@@ -79,7 +79,7 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
         leader_view := await query_voter(call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
     ):
         return leader_view
-    voter_list = _voter_list(
+    voter_list = _build_voter_list(
         call, {voter: _leaderless_voter_state(voter, voter_statuses, status.commit) for voter in status.voters}
     )
     return structs.replace(
@@ -103,10 +103,10 @@ async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
         raise Problem(Code.NOT_FOUND, f"no node {body.node_id!r} is known; start it as a follower first")
     if peer.status is not PeerStatus.ALIVE:
         raise Problem("change_refused", f"{body.node_id} is {peer.status}, not alive; start it first")
-    await record_act(call, "voters.add", body.node_id)
+    await record_audit_event(call, "voters.add", body.node_id)
     learner = await prepare_learner(call, body.node_id, peer.address)
     voter = VoterInfo(body.node_id, learner.raft, learner.url, learner.log_id)
-    return _voters_changed(
+    return _build_voter_change_response(
         await replica.add_voter(voter, request=_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)
     )
 
@@ -119,8 +119,8 @@ async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     moved aside.
     """
     replica = _require_leader(call)
-    await record_act(call, "voters.remove", body.node_id)
-    return _voters_changed(await replica.remove_voter(body.node_id, request=_request_id(call, body)))
+    await record_audit_event(call, "voters.remove", body.node_id)
+    return _build_voter_change_response(await replica.remove_voter(body.node_id, request=_request_id(call, body)))
 
 
 @router.post("/raft/learn", dependencies=[NODE], responses=refuses("change_refused"))
@@ -141,11 +141,11 @@ async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     return await services.learn()
 
 
-def _request_id(call: Call, body: VoterChange) -> str:
+def _request_id(call: RequestContext, body: VoterChange) -> str:
     return body.request_id or call.header(REQUEST_ID)
 
 
-def _require_leader(call: Call) -> Replica:
+def _require_leader(call: RequestContext) -> Replica:
     """Return this node's replica if it is the leader. Otherwise raise NoLeader, which refers clients to the leader."""
     replica = call.services.replica
     if replica.status().role != "leader":
@@ -153,7 +153,7 @@ def _require_leader(call: Call) -> Replica:
     return replica
 
 
-def _voters_changed(configuration: Configuration) -> VotersChanged:
+def _build_voter_change_response(configuration: Configuration) -> VotersChanged:
     names = sorted(configuration.names)
     return VotersChanged(names, configuration.index, voter_count_warning(len(names)))
 
@@ -166,7 +166,7 @@ VOTER_STATUS_TIMEOUT_S = 3.0
 T = TypeVar("T")
 
 
-async def query_voter(call: Call, url: str, path: str, kind: type[T], within_s: float) -> T | None:
+async def query_voter(call: RequestContext, url: str, path: str, kind: type[T], within_s: float) -> T | None:
     """Send a GET request to another voter with the caller's token. Return the decoded response, or None on failure."""
     if call.services.links.http is None:
         return None
@@ -180,7 +180,7 @@ async def query_voter(call: Call, url: str, path: str, kind: type[T], within_s: 
         return None
 
 
-async def _query_voter_statuses(call: Call) -> dict[str, ReplicaStatus]:
+async def _query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]:
     """Return the replica status of each reachable, running voter."""
     services = call.services
     own_status = services.replica.status()
@@ -220,7 +220,7 @@ def _leaderless_voter_state(voter: str, statuses: Mapping[str, ReplicaStatus], c
     return VoterState(voter, "answers", status.commit, status.applied, 0, detail)
 
 
-def _voter_list(call: Call, states: dict[str, VoterState]) -> VoterList:
+def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> VoterList:
     state, status = call.services.replica.live_state(), call.services.replica.status()
     configured = state.voters if state is not None else None
     voter_infos = {voter.node: voter for voter in configured.voters} if configured is not None else {}
@@ -240,7 +240,7 @@ def _voter_list(call: Call, states: dict[str, VoterState]) -> VoterList:
     return VoterList(voter_rows, configured.index if configured is not None else 0, status.leader_id)
 
 
-async def prepare_learner(call: Call, node: str, address: str) -> Learner:
+async def prepare_learner(call: RequestContext, node: str, address: str) -> Learner:
     """Ask a node to create a Raft log. Use this voter's token, so that the node never sees the operator's token."""
     services = call.services
     headers = {"content-type": "application/json"}

@@ -11,22 +11,22 @@ from fastapi import APIRouter
 
 from ringrift_cluster.api.admission.players import short_names
 from ringrift_cluster.api.admission.work import (
-    ItemNotes,
+    ItemWarningBuilder,
+    build_add_work_command,
     decode_items,
-    decode_selfplay,
+    decode_legacy_selfplay_request,
     sort_by_dependencies,
     template_errors,
-    to_command,
     with_config_defaults,
 )
-from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.errors import rejection_problem
+from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.reads import check_status, paginate, read_state, split_commas
-from ringrift_cluster.api.routing import ApiRoute, DecodedBy
-from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once, new_resource_id, propose
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
+from ringrift_cluster.api.routing import ApiRoute, CustomBodyDecoder
+from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated, new_resource_id, propose
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import (
@@ -58,7 +58,7 @@ router = APIRouter(tags=["work"], route_class=ApiRoute)
 
 @router.post("/work/add", dependencies=[SUBMIT])
 async def add(
-    call: CurrentCall, body: Body[Annotated[NewWork | list[NewWork] | NewItems, DecodedBy(decode_items)]]
+    call: CurrentCall, body: Body[Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_items)]]
 ) -> Added | AddedItems:
     """Queue one or more work items.
 
@@ -82,13 +82,15 @@ async def add(
     commands = [
         with_config_defaults(
             state,
-            to_command(item, item.work_id or f"{item.work_type}-{_generate_id_suffix(call, request_id, n)}", at_ms),
+            build_add_work_command(
+                item, item.work_id or f"{item.work_type}-{_generate_id_suffix(call, request_id, n)}", at_ms
+            ),
         )
         for n, item in enumerate(items)
     ]
     order, errors = sort_by_dependencies(commands, await template_errors(call, commands))
     proposed = await propose(call, [commands[n] for n in order])
-    notes = ItemNotes(state, commands)
+    notes = ItemWarningBuilder(state, commands)
     results_by_position = dict(zip(order, proposed, strict=True)) | {
         n: Rejected(Code.INVALID, reason) for n, reason in errors.items()
     }
@@ -96,10 +98,12 @@ async def add(
     if isinstance(body, NewWork):
         (first,) = results
         if isinstance(first, Rejected):
-            raise rejection_problem(first)
-        return added(commands[0], first.value, notes.on(commands[0]))
+            raise rejection_to_problem(first)
+        return added_item_response(commands[0], first.value, notes.on(commands[0]))
     item_results = [
-        rejected(command, result) if isinstance(result, Rejected) else added(command, result.value, notes.on(command))
+        rejected_item_response(command, result)
+        if isinstance(result, Rejected)
+        else added_item_response(command, result.value, notes.on(command))
         for command, result in zip(commands, results, strict=True)
     ]
     rejected_count = sum(1 for item_result in item_results if item_result.code)
@@ -115,7 +119,7 @@ async def add(
 @router.post("/selfplay/start", dependencies=[SUBMIT])
 @router.post("/dispatch_selfplay", dependencies=[SUBMIT])
 async def start_selfplay(
-    call: CurrentCall, body: Body[Annotated[NewWork, DecodedBy(decode_selfplay)]]
+    call: CurrentCall, body: Body[Annotated[NewWork, CustomBodyDecoder(decode_legacy_selfplay_request)]]
 ) -> Added | AddedItems:
     """Queue a self-play work item.
 
@@ -125,16 +129,16 @@ async def start_selfplay(
     return await add(call, body)
 
 
-def _generate_id_suffix(call: Call, request: str, number: int) -> str:
+def _generate_id_suffix(call: RequestContext, request: str, number: int) -> str:
     return f"{request}.{number}" if request else call.services.new_id()
 
 
-def added(command: AddWork, value: dict[str, object], note: str) -> Added:
+def added_item_response(command: AddWork, value: dict[str, object], note: str) -> Added:
     repeat = bool(value.get("repeat"))
     return Added("added", command.work, command.work_type, command.priority, command.config, repeat, note=note)
 
 
-def rejected(command: AddWork, result: Rejected) -> Added:
+def rejected_item_response(command: AddWork, result: Rejected) -> Added:
     return Added(
         "rejected",
         command.work,
@@ -160,7 +164,7 @@ async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
         configs=body.configs,
         limit=body.max_items,
     )
-    outcome = await commit(call, command)
+    outcome = await commit_command(call, command)
     items = [msgspec.convert({**grant, "work_id": grant["work"]}, Grant) for grant in outcome.result]
     first = items[0] if items else None
     return Claimed("claimed" if items else "no_work_available", claim_id, first, items, outcome.index)
@@ -172,7 +176,7 @@ async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome:
 
     If the item has a running job, that job is asked to stop, and any results that it reports later are ignored.
     """
-    return await commit(call, CancelWork(work=body.work_id, reason=body.reason))
+    return await commit_command(call, CancelWork(work=body.work_id, reason=body.reason))
 
 
 @router.post("/work/retry", dependencies=[SUBMIT])
@@ -181,17 +185,17 @@ async def retry(call: CurrentCall, body: Body[Retry]) -> Outcome:
 
     The item must be failed, cancelled or expired.
     """
-    return await commit_once(call, RetryWork(work=body.work_id, reason=body.reason), body.request_id)
+    return await commit_deduplicated(call, RetryWork(work=body.work_id, reason=body.reason), body.request_id)
 
 
 @router.get("/work/pending", dependencies=[READ])
 def pending(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
     """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
-    return PendingItems(queries.pending(state, query.work_type, query.limit), total)
+    return PendingItems(queries.pending_work_items(state, query.work_type, query.limit), total)
 
 
-def live_work(state: State) -> Iterator[Work]:
+def items_with_active_jobs(state: State) -> Iterator[Work]:
     """Return the work items that have an active job."""
     items = (state.work[state.jobs[job].work] for job_ids in state.index.live_jobs.values() for job in job_ids)
     return (item for item in items if item.status in LIVE_WORK)
@@ -207,13 +211,13 @@ async def queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
     replica = call.services.replica.status()
 
     def ask(state: State) -> QueueStatus:
-        view = queries.overview(state)
+        view = queries.cluster_overview(state)
         return QueueStatus(
             total_items=sum(view.work_by_status.values()),
             by_status=view.work_by_status,
             by_type=view.work_by_type,
-            pending=queries.pending(state, limit=10),
-            running=list(islice(live_work(state), 100)),
+            pending=queries.pending_work_items(state, limit=10),
+            running=list(islice(items_with_active_jobs(state), 100)),
             paused=view.cluster.paused,
             is_leader=replica.role == "leader",
             leader_id=replica.leader_id,
@@ -227,7 +231,7 @@ def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     """List work items, newest first."""
     requested_statuses = split_commas(query.status)
     for status in requested_statuses:
-        check_status(status, WorkStatus)
+        validate_status_filter(status, WorkStatus)
     statuses = frozenset(requested_statuses) or frozenset(WorkStatus)
 
     def keep(item: Work) -> bool:
@@ -236,7 +240,7 @@ def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
 
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
-        items = {item.work: item for item in sorted(live_work(state), key=lambda item: item.seq)}
+        items = {item.work: item for item in sorted(items_with_active_jobs(state), key=lambda item: item.seq)}
     return WorkItems(*paginate(items, query, keep))
 
 
@@ -253,9 +257,11 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     numbers = range(item.grants, max(item.grants - MAX_LISTED_JOBS, 0), -1)
     jobs = [job for n in numbers if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
     latest_job = jobs[0] if jobs else None
-    derivation = lineage.describe(state, item, latest_job) if latest_job is not None else None
+    derivation = lineage.build_lineage_record(state, item, latest_job) if latest_job is not None else None
     digests = [work_input.digest for work_input in item.spec.inputs] + (
         [item.reproduces.model] if item.reproduces else []
     )
     names = short_names(state, digests, derivation)
-    return WorkView(item, Reasons(state).explain_item(item), state.jobs.get(item.job), jobs, derivation, names)
+    return WorkView(
+        item, SchedulingExplainer(state).explain_item(item), state.jobs.get(item.job), jobs, derivation, names
+    )

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Config, Limit, OfConfig, Reason
-from ringrift_cluster.cli.render.format import short
-from ringrift_cluster.cli.render.output import outcome_line, start_lines
+from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.render.format import shorten_digest
+from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.protocol.abtests import AbTest, NewAbTest
 from ringrift_cluster.protocol.match_plans import PlanFilter
@@ -23,7 +23,7 @@ PLAYER = (
 
 @app.command("start")
 def start(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     model_a: Annotated[str, Argument(help=PLAYER, names="model")],
     model_b: Annotated[str, Argument(help="Second player, in the same format.", names="model")],
@@ -46,25 +46,25 @@ def start(
         confidence_threshold=confidence,
         description=description,
     )
-    call.emit(call.client.abtest_start(request), _started_lines)
+    call.emit(call.client.abtest_start(request), _format_test_started)
 
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID. Default: the newest test.", ids="abtest")] = "",
 ) -> None:
     """Show the current result of an A/B test."""
-    call.emit(call.client.abtest(test_id), _test_lines)
+    call.emit(call.client.abtest(test_id), _format_test_details)
 
 
-def _started_lines(value: AbTest) -> Iterable[Printable]:
+def _format_test_started(value: AbTest) -> Iterable[Printable]:
     details = f" ({value.config}): {value.verdict}"
-    yield from start_lines(value.test_id, value.status, details, f"abtest show {value.test_id}")
+    yield from format_start_result(value.test_id, value.status, details, f"abtest show {value.test_id}")
 
 
-def _test_lines(value: AbTest) -> Iterable[Printable]:
-    a, b = (short(value.names[player]) for player in (value.a, value.b))
+def _format_test_details(value: AbTest) -> Iterable[Printable]:
+    a, b = (shorten_digest(value.names[player]) for player in (value.a, value.b))
     yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}"
     if value.description:
         yield value.description
@@ -75,13 +75,13 @@ def _test_lines(value: AbTest) -> Iterable[Printable]:
         yield f"{a} relative to {b}: {value.elo:+.0f} Elo, {interval}"
 
 
-def _difference(value: AbTest) -> str:
+def _format_elo_difference(value: AbTest) -> str:
     return f"{value.elo:+.0f} ({value.elo_low:+.0f} to {value.elo_high:+.0f})" if value.games else ""
 
 
 @app.command("list")
 def listing(
-    call: CliCall,
+    call: CliContext,
     config: OfConfig = "",
     status: Annotated[str, Option(help="Filter by status: running, completed, cancelled or abandoned.")] = "",
     limit: Limit = 50,
@@ -90,14 +90,14 @@ def listing(
     page = call.client.abtests(PlanFilter(config=config, status=status, limit=limit))
     columns = "test=test_id config status a b games elo_of_a verdict"
     players = {"a": lambda row: row.names[row.a], "b": lambda row: row.names[row.b]}
-    call.emit_list(page, columns, {**players, "elo_of_a": _difference}, config=config)
+    call.emit_list(page, columns, {**players, "elo_of_a": _format_elo_difference}, config=config)
 
 
 @app.command("cancel")
 def cancel(
-    call: CliCall,
+    call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
     reason: Reason = "",
 ) -> None:
     """Cancel an A/B test. Games that were already recorded still count toward the ratings."""
-    call.emit(call.client.abtest_cancel(test_id, reason), outcome_line(f"{test_id} is cancelled"))
+    call.emit(call.client.abtest_cancel(test_id, reason), outcome_renderer(f"{test_id} is cancelled"))

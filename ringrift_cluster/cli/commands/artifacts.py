@@ -8,9 +8,9 @@ from typing import Annotated
 from ringrift_cluster.cli.commands import orphans
 from ringrift_cluster.cli.commands.removals import remove_artifacts
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Limit, Reason, warn_unknown_filter
-from ringrift_cluster.cli.render.format import many, short, size
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.core.context import CliContext, Limit, Reason, warn_unknown_filter
+from ringrift_cluster.cli.render.format import format_byte_size, format_count, shorten_digest
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus
 
@@ -19,7 +19,7 @@ app.command("remove")(remove_artifacts)
 
 #: Cell formatters for the per-node summary of stored files.
 MANIFEST_CELLS: Cells = {
-    "quota": lambda row: size(row.quota_bytes) if row.quota_bytes else "",
+    "quota": lambda row: format_byte_size(row.quota_bytes) if row.quota_bytes else "",
     "doubted": lambda row: row.doubted or "",
     "what": lambda row: [f"{share.files} {share.kind} {share.config}".strip() for share in row.shares],
 }
@@ -29,7 +29,7 @@ After = Annotated[str, Option(help="Pagination cursor printed with the previous 
 
 @app.command("list")
 def list_(
-    call: CliCall,
+    call: CliContext,
     kind: Annotated[str, Option(help="Only files of this kind (such as games or model).")] = "",
     config: Annotated[str, Option(help="Only files of this game config.")] = "",
     node: Annotated[str, Option(help="Only files that this node holds.")] = "",
@@ -39,7 +39,7 @@ def list_(
     """List files, newest first, and the nodes that store them."""
     page = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
     columns = "digest kind config size=size_bytes:bytes holders doubted"
-    note = f"{many(page.total, 'file')} in total{_next_page_hint(page.next)}"
+    note = f"{format_count(page.total, 'file')} in total{_next_page_hint(page.next)}"
     call.emit_list(page, columns, note=note, config=config)
     if kind and not page.artifacts:
         warn_unknown_filter("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
@@ -51,7 +51,7 @@ def _next_page_hint(after: str | int) -> str:
 
 @app.command()
 def manifest(
-    call: CliCall,
+    call: CliContext,
     node: Annotated[str, Argument(help="The node ID. Default: a summary of all nodes.")] = "",
     limit: Limit = 100,
     after: After = "",
@@ -62,7 +62,7 @@ def manifest(
     else:
         page = call.client.manifest(limit=limit, after=after)
         columns = "node=node_id status files size=size_bytes:bytes quota doubted what"
-        note = f"{many(page.total_files, 'file')} in total{_next_page_hint(page.next)}"
+        note = f"{format_count(page.total_files, 'file')} in total{_next_page_hint(page.next)}"
         call.emit_list(page, columns, MANIFEST_CELLS, note=note)
 
 
@@ -78,22 +78,23 @@ def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
         },
     )
     summary = value.manifest
-    yield f"{summary.node_id} holds {many(summary.files, 'file')}, {size(summary.size_bytes)}" + _next_page_hint(
-        value.next
+    yield (
+        f"{summary.node_id} holds {format_count(summary.files, 'file')}, {format_byte_size(summary.size_bytes)}"
+        + _next_page_hint(value.next)
     )
 
 
 @app.command()
 def status(
-    call: CliCall,
+    call: CliContext,
     after: Annotated[int, Option(help="Pagination cursor printed with the previous page.", min=0)] = 0,
 ) -> None:
     """Show missing copies and lost or corrupt files. Also shows the current transfers of the queried node."""
-    call.emit(call.client.sync_status(after=after), _sync_lines)
+    call.emit(call.client.sync_status(after=after), _format_sync_status)
 
 
-def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
-    missing = f"{many(len(value.missing), 'copy', 'copies')} missing, {size(value.missing_bytes)}"
+def _format_sync_status(value: SyncStatus) -> Iterable[Printable]:
+    missing = f"{format_count(len(value.missing), 'copy', 'copies')} missing, {format_byte_size(value.missing_bytes)}"
     yield f"{value.state}: {missing}{_next_page_hint(value.next)}"
     if value.missing:
         yield Table.of(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
@@ -102,15 +103,19 @@ def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
     for row in value.doubted:
         yield f"unverified: {row.digest} on {', '.join(row.holders)}"
     usage = (
-        f"{r.node_id} {size(r.held_bytes)}/{size(r.quota_bytes) if r.quota_bytes else '-'}" for r in value.storage_nodes
+        f"{r.node_id} {format_byte_size(r.held_bytes)}/{format_byte_size(r.quota_bytes) if r.quota_bytes else '-'}"
+        for r in value.storage_nodes
     )
     yield f"storage: {', '.join([*usage, *value.stores]) or 'no node'}"
     local = value.node
     if local is not None:
-        fetching = ", ".join(f"{short(transfer.digest)} {size(transfer.received_bytes)}" for transfer in local.fetching)
+        fetching = ", ".join(
+            f"{shorten_digest(transfer.digest)} {format_byte_size(transfer.received_bytes)}"
+            for transfer in local.fetching
+        )
         yield (
-            f"{value.node_id}: {many(local.files, 'file')}, {size(local.used_bytes)}; "
-            f"{many(local.waiting, 'copy', 'copies')} to make, fetching "
+            f"{value.node_id}: {format_count(local.files, 'file')}, {format_byte_size(local.used_bytes)}; "
+            f"{format_count(local.waiting, 'copy', 'copies')} to make, fetching "
             f"{fetching or 'nothing'}, {local.copied} copied, {local.sent} sent, {local.evicted} evicted"
         )
         if local.last_error:
@@ -118,9 +123,9 @@ def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
 
 
 @app.command()
-def sync(call: CliCall, reason: Reason = "") -> None:
+def sync(call: CliContext, reason: Reason = "") -> None:
     """Check files on all nodes now and create missing copies."""
-    call.emit(call.client.sync(reason=reason), outcome_line("every node is checking its files"))
+    call.emit(call.client.sync(reason=reason), outcome_renderer("every node is checking its files"))
 
 
 app.command()(orphans.orphans)

@@ -16,14 +16,14 @@ from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.store import BlobStore
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, describe_file_error, fail
-from ringrift_cluster.cli.render.format import many, size
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliContext, Json, describe_file_error, fail
+from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupContents, BackupFile, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupContents, BackupManifest
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 from statemachine.types import VoterInfo
@@ -46,12 +46,12 @@ class Backup(Struct, frozen=True):
     rows: int
     size_bytes: int
     #: The artifacts in the backup, and the artifacts that could not be fetched.
-    files: tuple[BackupFile, ...] = ()
-    missing: tuple[BackupFile, ...] = ()
+    files: tuple[BackupArtifact, ...] = ()
+    missing: tuple[BackupArtifact, ...] = ()
 
 
 def backup(
-    call: CliCall,
+    call: CliContext,
     file: Annotated[Path, Argument(help="Output file. An existing file is replaced once the backup is complete.")],
     with_files: Annotated[
         bool, Option("--with-files", help="Include champions, kept models and the project code in use.")
@@ -77,9 +77,9 @@ def backup(
             header, machine = _fetch_state(client.backup(), draft)
         if with_files:
             with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
-                manifest = _add_files(client, machine, draft, scratch)
+                manifest = _bundle_artifacts_with_snapshot(client, machine, draft, scratch)
         if not allow_missing:
-            _refuse_missing(manifest)
+            _fail_on_missing_artifacts(manifest)
         draft.replace(file)
         sync_directory(file.absolute().parent)
     except OSError as error:
@@ -98,7 +98,7 @@ def backup(
         missing=manifest.missing,
     )
     _warn_of_missing(manifest)
-    call.emit(result, _backup_lines)
+    call.emit(result, _format_backup_summary)
 
 
 @contextmanager
@@ -123,7 +123,9 @@ def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMac
         ) from error
 
 
-def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> BackupManifest:
+def _bundle_artifacts_with_snapshot(
+    client: Client, machine: StateMachine, draft: Path, scratch: Path
+) -> BackupManifest:
     """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
     scratch.mkdir(mode=0o700, exist_ok=True)
     snapshot, download = scratch / "state", scratch / "artifact"
@@ -131,7 +133,9 @@ def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path
         draft.replace(snapshot)
         with _new_private_file(draft) as out:
             archive = ArchiveWriter(out, snapshot)
-            manifest = backup_files.download(client, backup_files.select(machine.state), archive, download)
+            manifest = backup_files.download_into_archive(
+                client, backup_files.select_backup_artifacts(machine.state), archive, download
+            )
             archive.finish(manifest)
     finally:
         snapshot.unlink(missing_ok=True)
@@ -141,7 +145,7 @@ def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path
     return manifest
 
 
-def _refuse_missing(manifest: BackupManifest) -> None:
+def _fail_on_missing_artifacts(manifest: BackupManifest) -> None:
     if lines := [f"  {file}: {file.error}" for file in manifest.missing if file.required]:
         advice = "Start a node that holds them, or add --allow-missing to write the backup without them."
         heading = "no backup was written, because these required files cannot be fetched:"
@@ -153,16 +157,19 @@ def _warn_of_missing(manifest: BackupManifest) -> None:
         print_text(f"warning: the backup lacks {file}: {file.error}", err=True)
 
 
-def _backup_lines(value: Backup) -> Iterable[Printable]:
+def _format_backup_summary(value: Backup) -> Iterable[Printable]:
     yield f"{value.file} contains cluster {value.cluster_id} as of Raft log entry {value.index}"
-    yield f"{value.rows} rows, {size(value.size_bytes)}"
+    yield f"{value.rows} rows, {format_byte_size(value.size_bytes)}"
     yield f"digest {value.digest}"
-    yield from _file_lines(value.files)
+    yield from _format_file_table(value.files)
 
 
-def _file_lines(files: Sequence[BackupFile]) -> Iterable[Printable]:
+def _format_file_table(files: Sequence[BackupArtifact]) -> Iterable[Printable]:
     if files:
-        yield Table(("file", "size", "role"), [(file.digest[:12], size(file.size_bytes), file.role) for file in files])
+        yield Table(
+            ("file", "size", "role"),
+            [(file.digest[:12], format_byte_size(file.size_bytes), file.role) for file in files],
+        )
 
 
 Tls = Annotated[bool, Option("--tls", help="The voter serves HTTPS (it is started with --tls-cert).")]
@@ -183,7 +190,7 @@ def parse_first_voter(text: str, option: str, *, tls: bool) -> Member:
     return replace(member, scheme="https") if tls else member
 
 
-def first_voter(member: Member) -> VoterInfo:
+def initial_voter_info(member: Member) -> VoterInfo:
     return VoterInfo(member.id, member.raft_address, member.url)
 
 
@@ -205,37 +212,37 @@ def restore(
     in that case.
     """
     from ringrift_cluster.raft.errors import RaftError
-    from ringrift_cluster.raft.recovery import restore as begin
+    from ringrift_cluster.raft.recovery import restore_from_backup as begin
 
     member = parse_first_voter(cluster, "--cluster", tls=tls)
-    contents = _load(file)
+    contents = _read_backup_archive(file)
     manifest = contents.manifest or BackupManifest()
 
     def add_files() -> None:
         if manifest.files:
             folder = data_dir / "artifacts"
             folder.mkdir(mode=0o700, exist_ok=True)
-            backup_archive.extract(file, manifest, BlobStore(folder))
+            backup_archive.extract_artifacts(file, manifest, BlobStore(folder))
 
     try:
-        new_cluster = begin(data_dir, first_voter(member), contents.header, contents.machine, add_files)
+        new_cluster = begin(data_dir, initial_voter_info(member), contents.header, contents.machine, add_files)
     except SnapshotDamaged as error:
         raise fail(f"the backup {file} changed while it was read: {error}; restore it again.", EXIT_USAGE) from error
     except (RaftError, OSError) as error:
         raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
     def lines(_: object) -> Iterable[Printable]:
-        yield from _file_lines(manifest.files)
+        yield from _format_file_table(manifest.files)
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
-        yield from next_steps(new_cluster, member, data_dir)
+        yield from describe_restored_cluster(new_cluster, member, data_dir)
         yield "then run `ringrift-node retire NODE` for each lost node, so that no work waits for its files"
 
     _warn_of_missing(manifest)
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 
-def _load(file: Path) -> BackupContents:
+def _read_backup_archive(file: Path) -> BackupContents:
     try:
         return backup_archive.read(file)
     except OSError as error:
@@ -244,9 +251,9 @@ def _load(file: Path) -> BackupContents:
         raise fail(f"the backup {file} is damaged: {error}; use another backup.", EXIT_USAGE) from error
 
 
-def next_steps(new_cluster: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
+def describe_restored_cluster(new_cluster: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
     """Describe the new cluster and how to start its voter."""
-    rows = many(new_cluster.rows, "row")
+    rows = format_count(new_cluster.rows, "row")
     yield f"cluster {new_cluster.cluster_id} starts at Raft log entry {new_cluster.index} with {rows}"
     yield f"its only voter is {new_cluster.node_id}"
     if new_cluster.kept:

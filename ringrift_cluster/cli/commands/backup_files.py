@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
 from statemachine.experiments import heuristics
@@ -16,19 +16,19 @@ from statemachine.state import State
 from statemachine.work import project_versions
 
 
-def select(state: State) -> list[BackupFile]:
+def select_backup_artifacts(state: State) -> list[BackupArtifact]:
     """List the artifacts that a cluster restored from this state needs in order to continue, required ones first."""
-    files: dict[str, BackupFile] = {}
-    for digest, role in _required(state):
+    files: dict[str, BackupArtifact] = {}
+    for digest, role in _required_artifacts(state):
         row = state.artifacts.get(digest)
-        files.setdefault(digest, BackupFile(digest, row.size_bytes if row else 0, role, required=True))
-    for digest, role in _optional(state):
+        files.setdefault(digest, BackupArtifact(digest, row.size_bytes if row else 0, role, required=True))
+    for digest, role in _optional_artifacts(state):
         if (row := state.artifacts.get(digest)) is not None:
-            files.setdefault(digest, BackupFile(digest, row.size_bytes, role, required=False))
+            files.setdefault(digest, BackupArtifact(digest, row.size_bytes, role, required=False))
     return list(files.values())
 
 
-def _required(state: State) -> Iterator[tuple[str, str]]:
+def _required_artifacts(state: State) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the artifacts that cannot be replaced."""
     finished = {name for name, branch in state.branches.items() if branch.finished_at_ms}
     for config, digest in state.index.champions.items():
@@ -37,7 +37,7 @@ def _required(state: State) -> Iterator[tuple[str, str]]:
     for model in state.models.values():
         if model.kept:
             yield model.digest, f"kept model of {model.config}"
-    used = project_versions.in_use(state)
+    used = project_versions.versions_in_use(state)
     for name, project in state.projects().items():
         yield project.selected, f"selected code of {name}"
         yield from (
@@ -45,7 +45,7 @@ def _required(state: State) -> Iterator[tuple[str, str]]:
         )
 
 
-def _optional(state: State) -> Iterator[tuple[str, str]]:
+def _optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the artifacts that training can do without.
 
     Retention may delete these while the backup runs, so their absence must not make it fail.
@@ -57,17 +57,21 @@ def _optional(state: State) -> Iterator[tuple[str, str]]:
         if models := state.index.models.get(config):
             _, newest = next(reversed(models))
             yield newest, f"newest model of {config}"
-        yield from ((digest, f"candidate of {config}") for digest in queries.candidates(state, config))
+        yield from ((digest, f"candidate of {config}") for digest in queries.candidate_digests(state, config))
         # A new champion is tested against the previous one, and rolled back if it loses.
-        yield from ((digest, f"previous champion of {config}") for digest in queries.champions(state, config)[:2])
-        yield heuristics.weights(state, config), f"heuristic weights of {config}"
+        yield from (
+            (digest, f"previous champion of {config}") for digest in queries.champion_history(state, config)[:2]
+        )
+        yield heuristics.selfplay_weights_digest(state, config), f"heuristic weights of {config}"
     yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_plans(state)))
     yield from ((digest, "model that an open item reads") for digest in state.index.readers if digest in state.models)
     for name, project in state.projects().items():
         yield project.before, f"previous code of {name}"
 
 
-def download(client: Client, files: Sequence[BackupFile], archive: ArchiveWriter, scratch: Path) -> BackupManifest:
+def download_into_archive(
+    client: Client, files: Sequence[BackupArtifact], archive: ArchiveWriter, scratch: Path
+) -> BackupManifest:
     """Add the artifacts to an archive one at a time, each verified in the file `scratch` first.
 
     Raises OSError, and ClientError if the cluster cannot be reached or the token is refused.

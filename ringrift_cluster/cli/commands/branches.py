@@ -11,17 +11,17 @@ from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
     EXIT_NOT_FOUND,
-    CliCall,
+    CliContext,
     Config,
     Limit,
     OfConfig,
     Reason,
     fail,
     name_and_value,
-    number,
+    parse_numeric_argument,
     warn_unknown_config,
 )
-from ringrift_cluster.cli.render.format import Quantity, many, short
+from ringrift_cluster.cli.render.format import Quantity, format_count, shorten_digest
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -50,9 +50,9 @@ app = Group(
 Name = Annotated[str, Argument(help="The branch name.", names="branch")]
 
 
-def hours(text: str) -> float:
+def parse_gpu_hours(text: str) -> float:
     """Parse a budget in GPU hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
-    budget = number(text)
+    budget = parse_numeric_argument(text)
     if budget < MIN_GPU_HOURS:
         raise click.BadParameter(f"{text!r} is less than the minimum of {MIN_GPU_HOURS} hours.")
     return budget
@@ -60,7 +60,7 @@ def hours(text: str) -> float:
 
 @app.command("start")
 def start(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     name: Annotated[str, Argument(help="Name of the new branch. Its game config is named CONFIG.NAME.")],
     changes: Annotated[
@@ -73,7 +73,10 @@ def start(
     version: Annotated[str, Option(help="Project code version to run, as a commit prefix.", names="version")] = "",
     gpu_hours: Annotated[
         float | None,
-        Option(parser=hours, help="Budget per run, in hours on the fastest machine. Default: run until cancelled."),
+        Option(
+            parser=parse_gpu_hours,
+            help="Budget per run, in hours on the fastest machine. Default: run until cancelled.",
+        ),
     ] = None,
     runs: Annotated[
         int,
@@ -85,27 +88,27 @@ def start(
     request = BranchStart(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
-    call.emit(call.client.branch_start(request), lambda result: _started_lines(result, config, name))
+    call.emit(call.client.branch_start(request), lambda result: _format_branch_started(result, config, name))
 
 
-def _started_lines(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
+def _format_branch_started(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
     runs = [*result.branches, *result.controls]
     yield f"{', '.join(result.branches)} {'is' if len(result.branches) == 1 else 'are'} training alongside {config}"
     if result.repeat:
         yield "the branch already exists; no new runs were started"
     if result.controls:
-        yield f"compared with {many(len(result.controls), 'control run')}: {', '.join(result.controls)}"
+        yield f"compared with {format_count(len(result.controls), 'control run')}: {', '.join(result.controls)}"
     hours = f" of {result.gpu_hours:g} GPU hours{' each' if len(runs) > 1 else ''}" if result.gpu_hours else ""
     until = "" if hours else ", until cancelled"
     others = " and its other branches" if result.sharing > len(runs) + 1 else ""
     sharing = f"{result.sharing} configs, including the parent{others}, share the parent's machines equally"
-    yield f"{many(len(runs), 'run')}{hours}{until}; {sharing}"
+    yield f"{format_count(len(runs), 'run')}{hours}{until}; {sharing}"
     yield f"ringrift-node branch show {config} {name}"
 
 
 @app.command("population")
 def population(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     vary: Annotated[
         list[str],
@@ -115,7 +118,7 @@ def population(
         ),
     ],
     gpu_hours: Annotated[
-        float, Option(parser=hours, help="Total budget for all members, in hours on the fastest machine.")
+        float, Option(parser=parse_gpu_hours, help="Total budget for all members, in hours on the fastest machine.")
     ],
     size: Annotated[int, Option(help="Number of branches in the population.", min=2, max=MAX_MEMBERS)] = 4,
     name: Annotated[str, Option(help="Name of the population.")] = "population",
@@ -123,43 +126,45 @@ def population(
     """Tune settings with population-based training."""
     ranges = dict(name_and_value(text, "--vary") for text in vary)
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
-    call.emit(call.client.population_start(request), lambda result: _population_lines(result, config, name))
+    call.emit(call.client.population_start(request), lambda result: _format_population_started(result, config, name))
 
 
-def _population_lines(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
+def _format_population_started(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
     fields = list(next(iter(result.members.values())))
     yield Table(["member", *fields], [(member, *values.values()) for member, values in result.members.items()])
     if result.repeat:
         yield "the population already exists; no new members were started"
-    yield f"{many(len(result.members), 'member')} with {result.gpu_hours:g} GPU hours in total"
+    yield f"{format_count(len(result.members), 'member')} with {result.gpu_hours:g} GPU hours in total"
     yield f"ringrift-node branch show {config} {name}"
 
 
 @app.command("list")
-def listing(call: CliCall, config: OfConfig = "", limit: Limit = 50) -> None:
+def listing(call: CliContext, config: OfConfig = "", limit: Limit = 50) -> None:
     """List branches, newest first."""
     page = call.client.branches(BranchFilter(config=config, limit=limit))
     cells = {
-        "status": _status,
-        "differs": lambda row: ", ".join(_differences(row)),
-        "GPU_hours": lambda row: Quantity(_hours(row.runs, row.population.gpu_hours if row.population else 0)),
+        "status": _format_run_statuses,
+        "differs": lambda row: ", ".join(_setting_differences(row)),
+        "GPU_hours": lambda row: Quantity(
+            _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
+        ),
         "reading": lambda row: row.readings[0].sentence if row.readings else row.next,
     }
     call.emit_list(page, "branch=name config=parent status GPU_hours differs reading", cells, config=config)
 
 
-def _status(row: BranchView) -> str:
+def _format_run_statuses(row: BranchView) -> str:
     """Return the distinct statuses of a branch's runs, separated by commas."""
     return ", ".join(dict.fromkeys(run.status for run in row.runs))
 
 
-def _differences(row: BranchView) -> Iterable[str]:
+def _setting_differences(row: BranchView) -> Iterable[str]:
     if row.population is not None:
         return [f"{path}={text}" for path, text in row.population.vary.items()]
     return dict.fromkeys(f"{difference.field}={difference.value}" for run in row.runs for difference in run.differences)
 
 
-def _hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
+def _format_gpu_hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
     """Format the GPU hours that the runs have used, followed by their budget if they have one."""
     budget = shared_budget or sum(run.promised_gpu_hours for run in runs)
     return f"{sum(run.gpu_hours for run in runs):.3g}{f'/{budget:g}' if budget else ''}"
@@ -167,7 +172,7 @@ def _hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     name: Annotated[str, Argument(help="The branch name. Default: all branches of the config.", names="branch")] = "",
 ) -> None:
@@ -178,14 +183,14 @@ def show(
         names = ", ".join(row.name for row in call.client.branches(BranchFilter(config=config)).branches)
         problem = f"has no branch {name!r}; existing branches: {names}" if name and names else "has no branches"
         raise fail(f"{config} {problem}.", EXIT_NOT_FOUND)
-    call.emit(page, lambda value: [line for row in value.branches for line in _detail_lines(row)])
+    call.emit(page, lambda value: [line for row in value.branches for line in _format_branch_details(row)])
 
 
-def _detail_lines(branch: BranchView) -> Iterable[Printable]:
-    yield f"{branch.parent}.{branch.name}: {_status(branch)}"
+def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
+    yield f"{branch.parent}.{branch.name}: {_format_run_statuses(branch)}"
     differences = {change.field: change for run in branch.runs for change in run.differences}
     if branch.population is not None:
-        yield from _history_lines(branch.population)
+        yield from _format_round_history(branch.population)
     elif differences:
         promoted = any(run.status == "taken over" for run in branch.runs)
         names = ["field", branch.name, f"{branch.parent} before" if promoted else branch.parent]
@@ -195,7 +200,7 @@ def _detail_lines(branch: BranchView) -> Iterable[Printable]:
     yield Table(
         ["run", "status", "GPU hours", "games", "champion", "reason"],
         [
-            (run.branch, run.status, Quantity(_hours([run])), run.games, _champion(run), run.reason)
+            (run.branch, run.status, Quantity(_format_gpu_hours([run])), run.games, _format_champion(run), run.reason)
             for run in branch.runs
         ],
     )
@@ -205,7 +210,7 @@ def _detail_lines(branch: BranchView) -> Iterable[Printable]:
         yield branch.next
 
 
-def _history_lines(row: PopulationView) -> Iterable[Printable]:
+def _format_round_history(row: PopulationView) -> Iterable[Printable]:
     """Describe each round: the members, strongest first, and which member was restarted from which."""
     for path, text in row.vary.items():
         yield f"varies {path}={text}"
@@ -223,41 +228,47 @@ def _history_lines(row: PopulationView) -> Iterable[Printable]:
             yield f"{round_.weakest} was restarted from {round_.strongest} with {values}"
 
 
-def _champion(run: BranchRun) -> str:
-    return f"g{run.generation} {short(run.champion)}" if run.champion else "none yet"
+def _format_champion(run: BranchRun) -> str:
+    return f"g{run.generation} {shorten_digest(run.champion)}" if run.champion else "none yet"
 
 
 @app.command("promote")
-def promote(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def promote(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Apply a branch to its parent game config.
 
     The config takes over the branch's settings, code version, champion and games.
     """
     result = call.client.branch_take_over(config, name, reason)
-    call.emit(result, lambda moved: _moved_lines(moved, config, f"now continues from branch {moved.branch}"))
+    call.emit(result, lambda moved: _format_moved_settings(moved, config, f"now continues from branch {moved.branch}"))
 
 
 @app.command("rollback")
-def rollback(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def rollback(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Undo the promotion of a branch."""
     result = call.client.branch_take_back(config, name, reason)
-    call.emit(result, lambda moved: _moved_lines(moved, config, f"was restored to before {moved.branch} was promoted"))
+    call.emit(
+        result,
+        lambda moved: _format_moved_settings(moved, config, f"was restored to before {moved.branch} was promoted"),
+    )
 
 
-def _moved_lines(result: BranchMoved, config: str, description: str) -> Iterable[Printable]:
+def _format_moved_settings(result: BranchMoved, config: str, description: str) -> Iterable[Printable]:
     yield f"{config} {description} (entry {result.index})"
     if result.champion != result.previous:
-        yield f"champion: {short(result.champion)}{f' in place of {short(result.previous)}' if result.previous else ''}"
+        yield (
+            f"champion: {shorten_digest(result.champion)}"
+            f"{f' in place of {shorten_digest(result.previous)}' if result.previous else ''}"
+        )
     yield f"changed settings: {', '.join(result.settings) or 'none'}"
     for project in (name.removeprefix("project/") for name in result.settings if name.startswith("project/")):
         yield f"the code version changed for every config that uses the project {project}"
 
 
 @app.command("cancel")
-def cancel(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def cancel(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Cancel all runs of a branch, or a single run. Models and games are kept."""
-    call.emit(call.client.branch_end(config, name, reason), _ended_lines)
+    call.emit(call.client.branch_end(config, name, reason), _format_cancelled_runs)
 
 
-def _ended_lines(result: BranchesEnded) -> Iterable[Printable]:
+def _format_cancelled_runs(result: BranchesEnded) -> Iterable[Printable]:
     yield f"cancelled {', '.join(result.ended)}" if result.ended else "the branch has already finished"

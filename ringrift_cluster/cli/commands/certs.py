@@ -31,8 +31,8 @@ from ringrift_cluster.security.certs import (
     make_authority,
     make_browser_authority,
     read_certificate,
-    revoke,
-    serials,
+    revoke_certificates,
+    revoked_serial_numbers,
 )
 
 app = Group(help="Manage the cluster's certificate authority (CA).")
@@ -60,13 +60,13 @@ def _now() -> dt.datetime:
     return dt.datetime.now(dt.UTC)
 
 
-def files_of(directory: Path, name: str) -> tuple[Path, Path]:
+def certificate_and_key_paths(directory: Path, name: str) -> tuple[Path, Path]:
     plain = name if name == AUTHORITY else quote(name, safe="")
     return directory / f"{plain}.crt", directory / f"{plain}.key"
 
 
-def read_pair(directory: Path, name: str) -> KeyPair:
-    cert, key = files_of(directory, name)
+def read_key_pair(directory: Path, name: str) -> KeyPair:
+    cert, key = certificate_and_key_paths(directory, name)
     try:
         return KeyPair(cert.read_bytes(), key.read_bytes())
     except OSError as error:
@@ -96,8 +96,8 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
                 draft.unlink()
 
 
-def _refuse_existing(directory: Path, name: str, advice: str) -> None:
-    for path in files_of(directory, name):
+def _fail_if_files_exist(directory: Path, name: str, advice: str) -> None:
+    for path in certificate_and_key_paths(directory, name):
         if path.exists():
             raise fail(f"{path} already exists; {advice}.", EXIT_USAGE)
 
@@ -118,7 +118,7 @@ def init(
     as_json: Json = False,
 ) -> None:
     """Create a certificate authority. Copy ca.crt to every node and client. Do not distribute ca.key."""
-    emit([make_authority_files(directory, name, days)], as_json, _certificate_lines)
+    emit([make_authority_files(directory, name, days)], as_json, _format_certificate_table)
 
 
 def make_authority_files(directory: Path, name: str, days: int) -> CertificateFile:
@@ -127,9 +127,9 @@ def make_authority_files(directory: Path, name: str, days: int) -> CertificateFi
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
         raise fail(f"{directory} cannot be created ({diagnose_error(directory, error)}).", EXIT_USAGE) from error
-    _refuse_existing(directory, AUTHORITY, "to create a CA for another cluster, use a different --dir")
+    _fail_if_files_exist(directory, AUTHORITY, "to create a CA for another cluster, use a different --dir")
     pair = make_authority(name, _now(), days)
-    cert, key = files_of(directory, AUTHORITY)
+    cert, key = certificate_and_key_paths(directory, AUTHORITY)
     write_files((key, pair.key, 0o600), (cert, pair.cert, 0o644))
     return CertificateFile(str(cert), read_certificate(pair.cert, _now()))
 
@@ -148,18 +148,22 @@ def issue_one(
     """Issue a key and certificate for a node. The files are named ID.key and ID.crt."""
     if node_id == AUTHORITY:
         raise fail(f"the name {AUTHORITY} is reserved for the CA; choose another node ID.", EXIT_USAGE)
-    _refuse_existing(directory, node_id, f"renew it with: certs renew {node_id}")
-    emit([issue_files(directory, node_id, voter, tuple(host or ()), days)], as_json, _certificate_lines)
+    _fail_if_files_exist(directory, node_id, f"renew it with: certs renew {node_id}")
+    emit(
+        [issue_node_certificate(directory, node_id, voter, tuple(host or ()), days)], as_json, _format_certificate_table
+    )
     _warn_if_browsers_refuse(directory, host or [])
 
 
-def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int) -> CertificateFile:
+def issue_node_certificate(
+    directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int
+) -> CertificateFile:
     """Write a node's key and certificate, replacing any existing ones."""
     try:
-        pair = issue(read_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
+        pair = issue(read_key_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
     except CertificateError as error:
         raise fail(f"{node_id}: {error}.", EXIT_USAGE) from error
-    cert, key = files_of(directory, node_id)
+    cert, key = certificate_and_key_paths(directory, node_id)
     info = read_certificate(pair.cert, _now())
     write_files(
         (directory / ISSUED / f"{info.serial}.crt", pair.cert, 0o644), (key, pair.key, 0o600), (cert, pair.cert, 0o644)
@@ -177,17 +181,18 @@ def renew(
 ) -> None:
     """Renew a node's key and certificate. Host names are kept. Copy both files to the node; no restart is needed."""
     try:
-        old = read_certificate(read_pair(directory, node_id).cert, _now())
+        old = read_certificate(read_key_pair(directory, node_id).cert, _now())
     except CertificateError as error:
-        raise fail(f"{files_of(directory, node_id)[0]}: {error}.", EXIT_USAGE) from error
+        raise fail(f"{certificate_and_key_paths(directory, node_id)[0]}: {error}.", EXIT_USAGE) from error
     if old.authority or not old.node_id:
         raise fail(
-            f"{files_of(directory, node_id)[0]} is not a node certificate; to replace a CA, create a new one in"
+            f"{certificate_and_key_paths(directory, node_id)[0]} is not a node certificate; to replace a CA, "
+            "create a new one in"
             " another --dir.",
             EXIT_USAGE,
         )
     hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOOPBACK_HOSTS)
-    emit([issue_files(directory, node_id, old.voter, hosts, days)], as_json, _certificate_lines)
+    emit([issue_node_certificate(directory, node_id, old.voter, hosts, days)], as_json, _format_certificate_table)
     _warn_if_browsers_refuse(directory, hosts)
 
 
@@ -205,12 +210,12 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
     again afterwards.
     """
-    authority, revoked = read_pair(directory, AUTHORITY), _revoked_serials(directory)
+    authority, revoked = read_key_pair(directory, AUTHORITY), _revoked_serials(directory)
     # A node may still present a certificate that was replaced here.
-    issued = _read_all([*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")], revoked)
+    issued = _read_certificate_files([*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")], revoked)
     valid = [cert.facts for cert in issued if cert.facts.node_id and not cert.revoked and cert.facts.days_left >= 0]
     hosts = sorted({host for facts in valid for host in facts.hosts}.union(LOOPBACK_HOSTS))
-    path = _browser_file(directory)
+    path = _browser_certificate_path(directory)
     try:
         write_files((path, make_browser_authority(authority, hosts, _now()), 0o644))
     except CertificateError as error:
@@ -222,7 +227,7 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
     emit(BrowserAuthority(str(path), hosts), as_json, lambda _: lines)
 
 
-def _browser_file(directory: Path) -> Path:
+def _browser_certificate_path(directory: Path) -> Path:
     """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
     cluster = own_cluster()
     return (
@@ -231,7 +236,7 @@ def _browser_file(directory: Path) -> Path:
 
 
 def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
-    path = _browser_file(directory)
+    path = _browser_certificate_path(directory)
     with suppress(OSError, CertificateError):
         if missing := hosts_not_permitted(path.read_bytes(), hosts):
             click.echo(
@@ -261,12 +266,14 @@ def revoke_one(
     as_json: Json = False,
 ) -> None:
     """Permanently revoke certificates. Afterwards, copy the revocation list, ca.crl, next to every ca.crt."""
-    authority = read_pair(directory, AUTHORITY)
+    authority = read_key_pair(directory, AUTHORITY)
     # Include both the current certificates and those that were replaced.
-    issued = _read_all([*sorted(directory.glob("*.crt")), *sorted(directory.glob(f"{ISSUED}/*.crt"))], frozenset())
+    issued = _read_certificate_files(
+        [*sorted(directory.glob("*.crt")), *sorted(directory.glob(f"{ISSUED}/*.crt"))], frozenset()
+    )
     by_serial = {cert.facts.serial: cert.facts for cert in issued if not cert.facts.authority}
     selected = [serial for serial, info in by_serial.items() if which in (info.node_id, serial)]
-    if not selected and (serial := _serial(which)):
+    if not selected and (serial := _normalize_serial_number(which)):
         # The certificate was issued elsewhere, or its local copy was lost.
         selected = [serial]
     if not selected:
@@ -274,17 +281,17 @@ def revoke_one(
     path = directory / f"{AUTHORITY}.crl"
     old_crl = _read_crl(path)
     try:
-        new_crl = revoke(authority, old_crl, [int(serial, 16) for serial in selected], reason, _now())
-        revoked_serials = serials(new_crl)
-        added = [s for s in selected if old_crl is None or int(s, 16) not in serials(old_crl)]
+        new_crl = revoke_certificates(authority, old_crl, [int(serial, 16) for serial in selected], reason, _now())
+        revoked_serials = revoked_serial_numbers(new_crl)
+        added = [s for s in selected if old_crl is None or int(s, 16) not in revoked_serial_numbers(old_crl)]
     except CertificateError as error:
         raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if added:
         write_files((path, new_crl, 0o644))
-    emit(RevocationResult(str(path), sorted(added), len(revoked_serials)), as_json, _revocation_lines)
+    emit(RevocationResult(str(path), sorted(added), len(revoked_serials)), as_json, _format_revocation_result)
 
 
-def _serial(text: str) -> str:
+def _normalize_serial_number(text: str) -> str:
     """Normalize a serial number to lower-case hex. Return an empty string if the text is not a serial number."""
     try:
         number = int(text.replace(":", ""), 16)
@@ -302,7 +309,7 @@ def _read_crl(path: Path) -> bytes | None:
         raise fail(f"{path} cannot be read ({diagnose_error(path, error)}).", EXIT_USAGE) from error
 
 
-def _revocation_lines(value: RevocationResult) -> Iterable[Printable]:
+def _format_revocation_result(value: RevocationResult) -> Iterable[Printable]:
     if value.added:
         yield f"revoked {', '.join(value.added)}"
         yield f"copy {value.file} next to ca.crt on every node; it takes effect within 2 seconds, without a restart"
@@ -321,27 +328,27 @@ def show(
     By default, shows all certificates in --dir, and any replaced certificates that have been revoked.
     """
     revoked_serials = _revoked_serials(directory)
-    certificates = _read_all(files or sorted(directory.glob("*.crt")), revoked_serials)
+    certificates = _read_certificate_files(files or sorted(directory.glob("*.crt")), revoked_serials)
     if not files:
         present = {cert.facts.serial for cert in certificates}
-        issued = _read_all(sorted(directory.glob(f"{ISSUED}/*.crt")), revoked_serials)
+        issued = _read_certificate_files(sorted(directory.glob(f"{ISSUED}/*.crt")), revoked_serials)
         certificates += [cert for cert in issued if cert.revoked and cert.facts.serial not in present]
         if not certificates:
             raise fail(
                 f"{directory} contains no certificates; create a CA with `ringrift-node certs init`.", EXIT_USAGE
             )
-    emit(certificates, as_json, _certificate_lines)
+    emit(certificates, as_json, _format_certificate_table)
 
 
 def _revoked_serials(directory: Path) -> frozenset[int]:
     crl = _read_crl(directory / f"{AUTHORITY}.crl")
     try:
-        return serials(crl) if crl is not None else frozenset()
+        return revoked_serial_numbers(crl) if crl is not None else frozenset()
     except CertificateError as error:
         raise fail(f"{directory / AUTHORITY}.crl: {error}.", EXIT_USAGE) from error
 
 
-def _read_all(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[CertificateFile]:
+def _read_certificate_files(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[CertificateFile]:
     certificates = []
     for path in files:
         try:
@@ -354,7 +361,7 @@ def _read_all(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[Ce
     return certificates
 
 
-def _certificate_lines(value: list[CertificateFile]) -> Iterable[Printable]:
+def _format_certificate_table(value: list[CertificateFile]) -> Iterable[Printable]:
     yield Table.of(
         value,
         "file node role valid_for hosts serial=facts.serial",

@@ -10,9 +10,9 @@ from typing import Annotated
 import click
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import CliCall, Reason
-from ringrift_cluster.cli.render.format import span
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.core.context import CliContext, Reason
+from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.admin import ShuttingDown
@@ -21,7 +21,7 @@ from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transferred
 
 
 def leader(
-    call: CliCall,
+    call: CliContext,
     transfer: Annotated[bool, Option("--transfer", help="Transfer leadership to another voter.")] = False,
     to: Annotated[str | None, Option("--to", help="The voter to transfer leadership to.")] = None,
 ) -> None:
@@ -30,27 +30,27 @@ def leader(
     With --transfer, the most up-to-date voter becomes the leader, unless --to specifies a voter.
     """
     if transfer or to:
-        call.emit(call.client.transfer_leadership(to), _transfer_lines)
+        call.emit(call.client.transfer_leadership(to), _format_leadership_transfer)
     else:
-        call.emit(call.client.leader(), _leader_lines)
+        call.emit(call.client.leader(), _format_current_leader)
 
 
-def _transfer_lines(value: Transferred) -> Iterable[Printable]:
+def _format_leadership_transfer(value: Transferred) -> Iterable[Printable]:
     yield f"{value.leader_id} is now the leader"
 
 
-def _leader_lines(value: Leader) -> Iterable[Printable]:
+def _format_current_leader(value: Leader) -> Iterable[Printable]:
     yield f"{value.leader_id or 'no node'} is the leader in term {value.term}, at {value.address or '?'}"
 
 
-def pause(call: CliCall, reason: Reason = "") -> None:
+def pause(call: CliContext, reason: Reason = "") -> None:
     """Pause scheduling, work claims and controllers. Running jobs continue."""
-    call.emit(call.client.pause(True, reason), outcome_line("the cluster is paused"))
+    call.emit(call.client.pause(True, reason), outcome_renderer("the cluster is paused"))
 
 
-def resume(call: CliCall) -> None:
+def resume(call: CliContext) -> None:
     """Resume a paused cluster."""
-    call.emit(call.client.pause(False), outcome_line("the cluster has resumed"))
+    call.emit(call.client.pause(False), outcome_renderer("the cluster has resumed"))
 
 
 NodeId = Annotated[
@@ -61,7 +61,7 @@ LogReason = Annotated[str, Option(help="Reason to record in the node log.")]
 
 
 def shutdown(
-    call: CliCall,
+    call: CliContext,
     node_id: NodeId = None,
     reason: LogReason = "",
     stop_jobs: Annotated[bool, Option("--stop-jobs", help="Also stop the node's jobs.")] = False,
@@ -70,22 +70,22 @@ def shutdown(
     with _first_address_only(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "stop")
         stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
-        call.emit(stopping, _shutdown_lines)
+        call.emit(stopping, _format_shutdown_result)
 
 
-def restart(call: CliCall, node_id: NodeId = None, reason: LogReason = "") -> None:
+def restart(call: CliContext, node_id: NodeId = None, reason: LogReason = "") -> None:
     """Restart a node process without stopping its jobs. The node starts the release installed on its machine."""
     with _first_address_only(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "restart")
-        call.emit(client.restart(reason=reason, node_id=node_id), _shutdown_lines)
+        call.emit(client.restart(reason=reason, node_id=node_id), _format_shutdown_result)
 
 
-def _first_address_only(call: CliCall, node_id: str | None) -> CliCall:
+def _first_address_only(call: CliContext, node_id: str | None) -> CliContext:
     """Disable failover if no node ID is given, because the request then targets the node at the first address."""
     return call if node_id else replace(call, api=call.api.split(",")[0])
 
 
-def _confirm_target_node(call: CliCall, client: Client, action: str) -> str | None:
+def _confirm_target_node(call: CliContext, client: Client, action: str) -> str | None:
     """Ask the user to confirm the node at --api, and return its ID. Return None without prompting in scripts."""
     if call.as_json or not sys.stdin.isatty():
         return None
@@ -96,27 +96,27 @@ def _confirm_target_node(call: CliCall, client: Client, action: str) -> str | No
     return target.node_id
 
 
-def _shutdown_lines(value: ShuttingDown) -> Iterable[Printable]:
+def _format_shutdown_result(value: ShuttingDown) -> Iterable[Printable]:
     yield f"{value.node_id}: {value.detail}"
 
 
-def channels(call: CliCall) -> None:
+def channels(call: CliContext) -> None:
     """List the reverse tunnels from followers to voters."""
-    call.emit(call.client.channels(), _channel_lines)
+    call.emit(call.client.channels(), _format_relay_channels)
 
 
-def _channel_lines(value: RelayStatus) -> Iterable[Printable]:
+def _format_relay_channels(value: RelayStatus) -> Iterable[Printable]:
     yield Table.of(
         value.channels,
         "node=node_id voter open_for asked answering",
-        {"open_for": lambda row: span(row.open_for_s * 1000)},
+        {"open_for": lambda row: format_duration(row.open_for_s * 1000)},
     )
     if value.not_asked:
         yield f"! unreachable voters were not queried: {', '.join(value.not_asked)}"
 
 
 def feature_level(
-    call: CliCall,
+    call: CliContext,
     level: Annotated[
         int | None, Argument(help="The new level. Omit it to show the current level.", min=1, max=1000)
     ] = None,
@@ -129,7 +129,7 @@ def feature_level(
     if level is None:
         call.emit(call.client.feature_level(), feature_level_lines)
     else:
-        call.emit(call.client.raise_feature_level(level), outcome_line(f"the cluster is at feature level {level}"))
+        call.emit(call.client.raise_feature_level(level), outcome_renderer(f"the cluster is at feature level {level}"))
 
 
 def feature_level_lines(value: FeatureLevel) -> Iterable[Printable]:

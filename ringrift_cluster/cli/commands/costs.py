@@ -7,23 +7,26 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
-from ringrift_cluster.cli.render.format import Quantity, span
-from ringrift_cluster.cli.render.lineage import cents_text, cost_text
+from ringrift_cluster.cli.render.format import Quantity, format_duration
+from ringrift_cluster.cli.render.lineage import describe_machine_cost, format_cents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 
 
 def cost(
-    call: CliCall, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
+    call: CliContext, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
 ) -> None:
     """Show recent job costs by game config and machine. Also shows the cost per Elo point."""
-    call.emit(call.client.costs(CostQuery(hours=hours)), lambda value: _lines(value, call.client.status().branches))
+    call.emit(
+        call.client.costs(CostQuery(hours=hours)),
+        lambda value: _format_cost_report(value, call.client.status().branches),
+    )
 
 
-def _lines(value: CostTable, branches: Branches) -> Iterable[Printable]:
-    yield f"the last {span(value.hours * 3_600_000)}: {cost_text(value.total)}"
+def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printable]:
+    yield f"the last {format_duration(value.hours * 3_600_000)}: {describe_machine_cost(value.total)}"
     yield Table(
         ["config", "node", "jobs", "machine time", "cents"],
         (
@@ -31,8 +34,8 @@ def _lines(value: CostTable, branches: Branches) -> Iterable[Printable]:
                 config_label(row.config, branches),
                 row.node,
                 row.jobs,
-                span(row.cost.machine_ms),
-                Quantity(cents_text(row.cost)),
+                format_duration(row.cost.machine_ms),
+                Quantity(format_cents(row.cost)),
             ]
             for row in group_under_parents(value.rows, lambda row: row.config, branches)
         ),

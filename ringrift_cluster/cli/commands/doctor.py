@@ -11,7 +11,7 @@ from typing import Annotated
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorReport
 
 #: Not 1, which means that the cluster refused the request.
@@ -19,7 +19,7 @@ EXIT_CHECK_FAILED = 6
 
 
 def doctor(
-    call: CliCall,
+    call: CliContext,
     node: Annotated[str | None, Argument(help="A node or SSH host. Default: this machine.", names="node")] = None,
     config: Annotated[
         Path | None, Option("--config-file", help="Node configuration file, as for `serve` (local check only).")
@@ -43,7 +43,7 @@ def doctor(
         )
     else:
         report = call.client.doctor(node)
-    call.emit(report, _lines)
+    call.emit(report, _format_doctor_report)
     if not report.healthy:
         raise Exit(EXIT_CHECK_FAILED)
 
@@ -64,7 +64,7 @@ def _examine_machine(file: Path | None, flags: dict[str, object], python: str | 
         raise fail(str(error), EXIT_USAGE) from error
 
 
-def _lines(report: DoctorReport) -> Iterable[str]:
+def _format_doctor_report(report: DoctorReport) -> Iterable[str]:
     for check in report.checks:
         status = check.status.upper() if check.status is CheckStatus.FAILED else check.status
         yield f"{status:<8} {check.name:<12} {check.detail}"

@@ -6,32 +6,34 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
 
 def elo(
-    call: CliCall,
+    call: CliContext,
     config: Annotated[str, Argument(help="The game config. Default: all configs.", names="config")] = "",
     history: Annotated[bool, Option("--history", help="List only models, ordered by generation.")] = False,
 ) -> None:
     """List Elo ratings, best first."""
     query = RankingQuery(config=config)
     if history:
-        call.emit(call.client.elo_history(query), lambda value: _history_lines(value, call.client.status().branches))
+        call.emit(
+            call.client.elo_history(query), lambda value: _format_elo_history(value, call.client.status().branches)
+        )
     else:
-        call.emit(call.client.elo(query), lambda value: _rating_lines(value, call.client.status().branches))
+        call.emit(call.client.elo(query), lambda value: _format_ratings(value, call.client.status().branches))
 
 
-def _history_lines(value: EloHistory, branches: Branches) -> Iterable[Printable]:
+def _format_elo_history(value: EloHistory, branches: Branches) -> Iterable[Printable]:
     for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
         yield config_label(config, branches)
         yield Table.of(rows, "generation elo:.0f +/-=stderr:.0f games status model")
 
 
-def _rating_lines(value: RankingTable, branches: Branches) -> Iterable[Printable]:
+def _format_ratings(value: RankingTable, branches: Branches) -> Iterable[Printable]:
     if not value.configs:
         yield "no game configs exist yet"
     for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):

@@ -10,9 +10,9 @@ from typing import Annotated
 import click
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import CliCall, OfConfig
-from ringrift_cluster.cli.core.durations import seconds
-from ringrift_cluster.cli.render.format import one_line, pairs, short, span
+from ringrift_cluster.cli.core.context import CliContext, OfConfig
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_duration, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import emit_json, print_text
 from statemachine.schema.cluster import Event
 
@@ -22,7 +22,7 @@ IMPORTANT = "ModelPromoted,RolledBack,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,F
 
 
 def events(
-    call: CliCall,
+    call: CliContext,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new events as they occur.")] = False,
     since: Annotated[
         str,
@@ -65,8 +65,8 @@ def events(
         if call.as_json:
             emit_json(event)
         else:
-            line = event_line(event, clock_ms)
-            print_text(re.sub(DIGEST, lambda match: short(match[0]), line) if sys.stdout.isatty() else line)
+            line = format_event_line(event, clock_ms)
+            print_text(re.sub(DIGEST, lambda match: shorten_digest(match[0]), line) if sys.stdout.isatty() else line)
     if not found:
         click.echo("ringrift-node: no matching events", err=True)
 
@@ -75,10 +75,12 @@ def _parse_since(since: str) -> tuple[int, float]:
     """Parse --since into (event number, maximum age in seconds). Exit with an error if the value is invalid."""
     if re.fullmatch("-?[0-9]+", since):
         return int(since), 0
-    return 0, seconds(since, "--since") if since else 0
+    return 0, parse_duration_seconds(since, "--since") if since else 0
 
 
-def event_line(event: Event, clock_ms: int) -> str:
+def format_event_line(event: Event, clock_ms: int) -> str:
     """Format an event as one line, with its age at cluster time `clock_ms`."""
-    ago = f"{span(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"
-    return one_line(f"{event.seq:>8} {ago:>11} {event.kind} {event.key} {pairs(event.detail)}".rstrip())
+    ago = f"{format_duration(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"
+    return escape_to_one_line(
+        f"{event.seq:>8} {ago:>11} {event.kind} {event.key} {format_key_values(event.detail)}".rstrip()
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-from executors.text.suggestions import nearest
+from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, Json, fail
 from ringrift_cluster.cli.render.output import emit, emit_bytes
@@ -31,16 +31,18 @@ def examples(
     The examples include a node configuration file, a systemd unit, alert rules, Grafana dashboards and job templates.
     To save one, run `ringrift-node examples node.example.toml > node.toml`.
     """
-    paths = {path.relative_to(FOLDER).as_posix(): path for top in PURPOSES for path in _files(FOLDER / top)}
+    paths = {
+        path.relative_to(FOLDER).as_posix(): path for top in PURPOSES for path in _list_example_files(FOLDER / top)
+    }
     if not name:
         purposes = {file: PURPOSES[file.partition("/")[0]] for file in paths}
         emit(purposes, as_json, lambda descriptions: [Table(["file", "description"], descriptions.items())])
         return
     matches = [path for file, path in paths.items() if name in (file, path.name)]
     if not matches:
-        raise fail(f"unknown example {name!r}{nearest(name, paths)}.", EXIT_NOT_FOUND)
+        raise fail(f"unknown example {name!r}{similar_ids_hint(name, paths)}.", EXIT_NOT_FOUND)
     emit_bytes(matches[0].read_bytes())
 
 
-def _files(top: Path) -> list[Path]:
+def _list_example_files(top: Path) -> list[Path]:
     return sorted(path for path in top.iterdir() if path.is_file()) if top.is_dir() else [top]

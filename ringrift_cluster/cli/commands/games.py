@@ -20,13 +20,13 @@ from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_REFUSED,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     Config,
     Limit,
     fail,
     warn_unknown_config,
 )
-from ringrift_cluster.cli.render.format import many
+from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -39,7 +39,7 @@ app.command("play")(play)
 app.command("remove")(remove_games)
 
 
-class AddedFile(msgspec.Struct, frozen=True):
+class FileImportResult(msgspec.Struct, frozen=True):
     """The result of importing one file. `left_out` counts skipped games; `reason` explains a rejected file."""
 
     file: str
@@ -48,15 +48,15 @@ class AddedFile(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-class AddedFiles(msgspec.Struct, frozen=True):
-    files: list[AddedFile]
+class GameImportSummary(msgspec.Struct, frozen=True):
+    files: list[FileImportResult]
     config: str
     games: int
 
 
 @app.command("add")
 def add(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     files: Annotated[
         list[Path], Argument(help="SQLite databases, JSON Lines files, or output of the config's self-play program.")
@@ -66,17 +66,17 @@ def add(
 ) -> None:
     """Import existing games as training data for a config. They are treated as newly played games."""
     refuse_mistyped_configs(call.client, [config], force=force)
-    rules, seen = _rules(call.client, config), set[bytes]()
-    added = [_add(call.client, config, file.expanduser(), rules, seen, games) for file in files]
+    rules, seen = _selfplay_output_rules(call.client, config), set[bytes]()
+    added = [_import_game_file(call.client, config, file.expanduser(), rules, seen, games) for file in files]
     total = sum(result.games for result in added)
-    call.emit(AddedFiles(added, config, total), _lines)
+    call.emit(GameImportSummary(added, config, total), _format_import_summary)
     if not total:
         raise Exit(EXIT_REFUSED)
 
 
 @app.command("list")
 def list_(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     limit: Limit = 100,
     after: Annotated[str, Option(help="Continue after the file with this digest.")] = "",
@@ -90,7 +90,7 @@ def list_(
 
 @app.command("show", watchable=False)
 def show(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     game: Annotated[int, Argument(help="Game number, counting back from the newest game, which is 1.")] = 1,
     move: Annotated[int, Option(help="Show the position before this move. Default: the final position.", min=0)] = 0,
@@ -98,14 +98,16 @@ def show(
     """Show a recorded game. With --json, the output contains all of its positions."""
     if game < 1:
         raise fail("The game number must be at least 1 (the newest game).", EXIT_USAGE)
-    file, number = _find(call.client, config, game)
+    file, number = _locate_game(call.client, config, game)
     record = call.client.game(file.file, number)
     if move > len(record.positions):
-        raise fail(f"--move is out of range: the game has {many(len(record.positions) - 1, 'move')}.", EXIT_USAGE)
-    call.emit(record, lambda value: _position(value, file, move or len(value.positions)))
+        raise fail(
+            f"--move is out of range: the game has {format_count(len(record.positions) - 1, 'move')}.", EXIT_USAGE
+        )
+    call.emit(record, lambda value: _format_position(value, file, move or len(value.positions)))
 
 
-def _find(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
+def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
     """Return the file that contains a game (1 is the newest game), and the game's number within that file."""
     remaining, after = game, ""
     while True:
@@ -120,17 +122,17 @@ def _find(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
             break
     if game == remaining:
         warn_unknown_config(client, config)
-    available = many(game - remaining, "game") if remaining < game else "no games"
+    available = format_count(game - remaining, "game") if remaining < game else "no games"
     raise fail(f"{config} has {available} in its stored files.", EXIT_NOT_FOUND)
 
 
-def _position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
+def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
     position, moves = value.positions[number - 1], len(value.positions) - 1
     by = f" by {file.model}" if file.model else ""
-    yield f"{file.config}, {many(moves, 'move')}{by}: {value.result or 'result not recorded'}"
+    yield f"{file.config}, {format_count(moves, 'move')}{by}: {value.result or 'result not recorded'}"
     yield f"game {value.number} of file {value.file}"
     yield ""
-    yield from positions.as_text(position)
+    yield from positions.render_board_text(position)
     yield ""
     if number > moves:
         yield "final position; use --move N to show the position before move N"
@@ -144,7 +146,7 @@ def _position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
         yield "policy: " + ", ".join(f"{share:.0%} row {row + 1} column {column + 1}" for row, column, share in best)
 
 
-def _rules(client: Client, config: str) -> tuple[OutputRule, ...]:
+def _selfplay_output_rules(client: Client, config: str) -> tuple[OutputRule, ...]:
     """Return the output rules of a config's self-play template, which define how games in a file are counted."""
     try:
         game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
@@ -163,27 +165,29 @@ def _rules(client: Client, config: str) -> tuple[OutputRule, ...]:
     return template.outputs
 
 
-def _add(
+def _import_game_file(
     client: Client, config: str, file: Path, rules: tuple[OutputRule, ...], seen: set[bytes], declared_games: int
-) -> AddedFile:
+) -> FileImportResult:
     with TemporaryDirectory(prefix="ringrift-games-") as folder:
         try:
             parsed = importer.read(file, config, rules, seen, Path(folder))
-        except importer.UnknownFormat as error:
+        except importer.UnknownFormatError as error:
             if not declared_games:
-                return AddedFile(str(file), 0, reason=f"{error}; specify the number of games per file with --games N")
+                return FileImportResult(
+                    str(file), 0, reason=f"{error}; specify the number of games per file with --games N"
+                )
             parsed = importer.GameFile(file, declared_games, {})
-        except importer.NoGames as error:
-            return AddedFile(str(file), 0, reason=str(error))
+        except importer.GameImportError as error:
+            return FileImportResult(str(file), 0, reason=str(error))
         if parsed.games and not client.add_games(parsed.path, config, parsed.games, name=file.name[-256:]).new:
-            return AddedFile(str(file), 0, reason="the cluster already has this file")
-        return AddedFile(str(file), parsed.games, dict(parsed.left_out))
+            return FileImportResult(str(file), 0, reason="the cluster already has this file")
+        return FileImportResult(str(file), parsed.games, dict(parsed.left_out))
 
 
-def _lines(added: AddedFiles) -> Iterable[Printable]:
-    def left_out(result: AddedFile) -> str:
+def _format_import_summary(added: GameImportSummary) -> Iterable[Printable]:
+    def left_out(result: FileImportResult) -> str:
         return result.reason or ", ".join(f"{reason}: {count}" for reason, count in result.left_out.items())
 
     yield Table.of(added.files, "file games left_out", {"left_out": left_out})
     hint = f"; run `ringrift-node pipeline {added.config}` to see the training status" if added.games else ""
-    yield f"{many(added.games, 'game')} added{hint}"
+    yield f"{format_count(added.games, 'game')} added{hint}"

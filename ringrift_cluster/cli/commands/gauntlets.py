@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, Config, Limit, OfConfig, fail
-from ringrift_cluster.cli.core.id_prefixes import all_pages, expand
-from ringrift_cluster.cli.render.output import start_lines
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, fail
+from ringrift_cluster.cli.core.id_prefixes import all_pages, expand_id_prefix
+from ringrift_cluster.cli.render.output import format_start_result
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
 from statemachine.schema.gauntlets import Gauntlet
@@ -22,7 +22,7 @@ COLUMNS = (
 
 @app.command("start")
 def start(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     mode: Annotated[
         Thoroughness,
@@ -49,12 +49,12 @@ def start(
     )
     response = call.client.gauntlet_run(request)
     name, status = response.result["gauntlet"], response.result["status"]
-    call.emit(response, lambda _: start_lines(name, status, "", f"gauntlet show {name}"))
+    call.emit(response, lambda _: format_start_result(name, status, "", f"gauntlet show {name}"))
 
 
 @app.command("list")
 def listing(
-    call: CliCall,
+    call: CliContext,
     config: OfConfig = "",
     status: Annotated[
         str, Option(help="Filter by status: running, accepted, rejected, inconclusive, superseded or abandoned.")
@@ -63,22 +63,22 @@ def listing(
 ) -> None:
     """List gauntlets, newest first."""
     page = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
-    call.emit_list(page, COLUMNS, _cells(page), config=config)
+    call.emit_list(page, COLUMNS, _table_cell_formatters(page), config=config)
 
 
 @app.command("show")
-def show(call: CliCall, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
+def show(call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
     """Show the result of one gauntlet."""
-    gauntlet_id = expand(call.client, "gauntlet", gauntlet_id)
+    gauntlet_id = expand_id_prefix(call.client, "gauntlet", gauntlet_id)
     for page in all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
-            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _cells(page))
+            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _table_cell_formatters(page))
             return
     raise fail(f"the gauntlet {gauntlet_id!r} does not exist; see `ringrift-node gauntlet list`.", EXIT_NOT_FOUND)
 
 
-def _cells(page: GauntletList) -> Cells:
+def _table_cell_formatters(page: GauntletList) -> Cells:
     def reading(row: Gauntlet) -> Statistic | None:
         """Return the candidate's Elo advantage with its confidence interval, or None if there are no results."""
         return page.readings.get(row.spec.gauntlet) if row.tally else None

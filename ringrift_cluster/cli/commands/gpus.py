@@ -6,12 +6,12 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
-    CliCall,
+    CliContext,
     Node,
     Reason,
 )
-from ringrift_cluster.cli.render.format import span
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.protocol.peers import GpuView
 
@@ -21,7 +21,7 @@ Uuid = Annotated[str, Argument(help="The GPU's UUID, as shown by `gpus list`.")]
 
 @gpus_app.command("list")
 def list_(
-    call: CliCall, node: Annotated[str, Option(help="List only the GPUs of this node.", names="node")] = ""
+    call: CliContext, node: Annotated[str, Option(help="List only the GPUs of this node.", names="node")] = ""
 ) -> None:
     """List GPUs (the default subcommand).
 
@@ -36,20 +36,20 @@ def list_(
         "busy": lambda row: f"{row.gpu.busy_percent} %",
         "temp": lambda row: f"{row.gpu.temperature_c} C",
         "jobs": lambda row: len(row.jobs),
-        "note": _note,
+        "note": _format_drain_and_fault,
     }
     call.emit_list(response, columns, cells, note=f"{response.offered} of {response.total} schedulable")
 
 
-def _note(row: GpuView) -> str:
-    duration = f" for {span(row.drained_for_ms)}" if row.drained_for_ms else ""
+def _format_drain_and_fault(row: GpuView) -> str:
+    duration = f" for {format_duration(row.drained_for_ms)}" if row.drained_for_ms else ""
     drained = f"drained{duration}: {row.drained}" if row.drained else ""
     return "; ".join(part for part in (drained, row.gpu.fault) if part)
 
 
 @gpus_app.command("drain")
 def drain_gpu(
-    call: CliCall,
+    call: CliContext,
     node: Node,
     gpu: Uuid,
     reason: Reason = "",
@@ -57,10 +57,10 @@ def drain_gpu(
 ) -> None:
     """Stop scheduling jobs on one GPU. The node's other GPUs are not affected."""
     result = call.client.drain_gpu(node, gpu, reason=reason, for_s=for_s)
-    call.emit(result, outcome_line(f"{gpu} on {node} will receive no new jobs"))
+    call.emit(result, outcome_renderer(f"{gpu} on {node} will receive no new jobs"))
 
 
 @gpus_app.command("undrain")
-def undrain_gpu(call: CliCall, node: Node, gpu: Uuid) -> None:
+def undrain_gpu(call: CliContext, node: Node, gpu: Uuid) -> None:
     """Resume scheduling jobs on a GPU. This also works for a GPU that its node drained automatically."""
-    call.emit(call.client.undrain_gpu(node, gpu), outcome_line(f"{gpu} on {node} accepts jobs again"))
+    call.emit(call.client.undrain_gpu(node, gpu), outcome_renderer(f"{gpu} on {node} accepts jobs again"))

@@ -7,7 +7,7 @@ from datetime import date, datetime, time, timedelta
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History
@@ -18,7 +18,7 @@ WIDTH = 48
 
 
 def history(
-    call: CliCall,
+    call: CliContext,
     series: Annotated[
         list[str] | None, Argument(help="Series names, such as 'elo/*' or 'node/gpu-1/*'. Default: the main series.")
     ] = None,
@@ -28,7 +28,10 @@ def history(
     """Show metrics for recent hours or a day of the past week."""
     patterns = series or [*DEFAULT_SERIES, "games_per_hour/*", "elo/*"]
     begin, end = parse_day(day, datetime.now()) if day else (-round(hours * 3600), 0)
-    call.emit(call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)), _lines)
+    call.emit(
+        call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)),
+        _format_history_report,
+    )
 
 
 def parse_day(text: str, now: datetime) -> tuple[int, int]:
@@ -47,7 +50,7 @@ def parse_day(text: str, now: datetime) -> tuple[int, int]:
     return round(begin.timestamp()), round(min(end, now).timestamp())
 
 
-def _lines(value: History) -> Iterable[Printable]:
+def _format_history_report(value: History) -> Iterable[Printable]:
     rows = [
         (name, values, [sample for sample in values if sample is not None]) for name, values in value.series.items()
     ]
@@ -58,7 +61,7 @@ def _lines(value: History) -> Iterable[Printable]:
                 name,
                 *(Quantity(f"{sample:,.0f}") for sample in (samples[-1], min(samples), max(samples))),
                 Quantity(f"{value.counts[name]:,}" if name in value.counts else ""),
-                course(values),
+                render_sparkline(values),
             )
             for name, values, samples in rows
             if samples
@@ -69,7 +72,7 @@ def _lines(value: History) -> Iterable[Printable]:
         yield f"! {warning.sentence}"
 
 
-def course(values: Sequence[float | None]) -> str:
+def render_sparkline(values: Sequence[float | None]) -> str:
     """Render the values as a sparkline, with a space for each missing value."""
     samples = [value for value in values if value is not None]
     low, high = min(samples), max(samples)

@@ -13,8 +13,8 @@ from typing import Annotated
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, Limit, fail
-from ringrift_cluster.cli.render.format import span
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Limit, fail
+from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import emit_json, print_log, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
@@ -29,18 +29,18 @@ STDERR_GRACE_S = 5.0
 
 @app.command("list")
 def listing(
-    call: CliCall,
+    call: CliContext,
     ended: Annotated[bool, Option("--ended", help="Include finished jobs.")] = False,
     node: Annotated[str, Option(help="Show only the jobs on this node.", names="node")] = "",
     limit: Limit = 100,
 ) -> None:
     """List jobs and their nodes."""
     response = call.client.jobs(JobFilter(ended=ended, peer=node, limit=limit))
-    call.emit(response, lambda value: _job_lines(value, call.client.raft_state().clock_ms, limit))
+    call.emit(response, lambda value: _format_job_list(value, call.client.raft_state().clock_ms, limit))
 
 
 @app.command("show")
-def show(call: CliCall, job_id: Annotated[str, Argument(help="The job ID, or a unique prefix.", ids="job")]) -> None:
+def show(call: CliContext, job_id: Annotated[str, Argument(help="The job ID, or a unique prefix.", ids="job")]) -> None:
     """Show one job and its complete error message."""
     call.emit(call.client.job(job_id), lambda view: _job_details(view, call.client.raft_state().clock_ms))
 
@@ -51,7 +51,7 @@ def _job_details(view: JobView, clock_ms: int) -> Iterable[Printable]:
         yield f"\nerror:\n{view.job.error.rstrip()}"
 
 
-def _job_lines(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]:
+def _format_job_list(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]:
     yield jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
     yield f"{value.active_total} running in the whole cluster"
     if value.next or len(value.active_jobs) >= limit:
@@ -64,12 +64,12 @@ def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
         "job type=work_type config node=peer wanted=desired actual for counts reason",
         {
             "for": lambda row: _job_duration(row, clock_ms),
-            "reason": lambda row: row.error or row.reason or _restarts(row),
+            "reason": lambda row: row.error or row.reason or _describe_restarts(row),
         },
     )
 
 
-def _restarts(row: Job) -> str:
+def _describe_restarts(row: Job) -> str:
     """Describe how many times a job's program was restarted, and its last error."""
     restarts = row.restarts
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
@@ -77,7 +77,7 @@ def _restarts(row: Job) -> str:
 
 def _job_duration(row: Job, clock_ms: int) -> str:
     end_ms = row.finished_at_ms or clock_ms
-    return span(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
+    return format_duration(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
 
 
 def _resolve_job_id(client: Client, name: str) -> str:
@@ -92,7 +92,7 @@ def _resolve_job_id(client: Client, name: str) -> str:
 
 
 def logs(
-    call: CliCall,
+    call: CliContext,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
     follow: Annotated[
         bool, Option("--follow", "-f", help="Print the complete log, then stream new output as it is written.")
@@ -107,7 +107,7 @@ def logs(
     job_id = _resolve_job_id(call.client, job_id)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _on_terminal()
-    with _following_stderr(call, job_id, enabled=follow_both):
+    with _stream_stderr_in_background(call, job_id, enabled=follow_both):
         printed = _print_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
     if both_streams and not follow_both and (_on_terminal() or _has_failed(call.client, job_id)):
         printed |= _print_stderr(call.client, job_id, tail)
@@ -131,7 +131,7 @@ def _has_failed(client: Client, job_id: str) -> bool:
     return job.actual == "failed" or bool(job.error)
 
 
-def _print_stream(call: CliCall, job_id: str, stream: str, tail: int, follow: bool) -> bool:
+def _print_stream(call: CliContext, job_id: str, stream: str, tail: int, follow: bool) -> bool:
     """Copy one stream of a job to standard output, and return whether it had any text."""
     chunks = call.client.job_log(job_id, tail=tail, follow=follow, stream=stream)
     first = next(chunks, b"")
@@ -156,7 +156,7 @@ def _print_stderr(client: Client, job_id: str, tail: int) -> bool:
 
 
 @contextmanager
-def _following_stderr(call: CliCall, job_id: str, *, enabled: bool) -> Iterator[None]:
+def _stream_stderr_in_background(call: CliContext, job_id: str, *, enabled: bool) -> Iterator[None]:
     """Copy a job's stderr to standard error in the background."""
 
     def copy() -> None:

@@ -9,14 +9,14 @@ from typing import Annotated
 
 import msgspec
 
-from executors.jobs.job_dir import file_name
+from executors.jobs.job_dir import id_to_file_name
 from executors.storage.durable_files import write_atomically
 from executors.tracking import tensorboard as event_files
 from executors.tracking.recorder import run_folder
-from executors.tracking.tensorboard import Point
+from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, Config, fail, warn_unknown_config
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, Config, fail, warn_unknown_config
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
@@ -39,7 +39,7 @@ class TrainingLosses(msgspec.Struct, frozen=True):
 
 
 def losses(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     last: Annotated[int, Option(help="Number of training runs to show, newest first.", min=1, max=200)] = 10,
     tensorboard: Annotated[
@@ -47,16 +47,19 @@ def losses(
     ] = None,
 ) -> None:
     """Show the first and last losses of each training run. Runs in progress are included."""
-    jobs = _newest(call.client, config, last)
+    jobs = _latest_training_jobs(call.client, config, last)
     if not jobs:
         warn_unknown_config(call.client, config)
         raise fail(
             f"{config} has no training runs yet; run `ringrift-node pipeline {config}` to see why.", EXIT_NOT_FOUND
         )
-    call.emit([_training(call.client, job, tensorboard) for job in jobs], lambda runs: _lines(runs, tensorboard))
+    call.emit(
+        [_fetch_training_losses(call.client, job, tensorboard) for job in jobs],
+        lambda runs: _format_loss_report(runs, tensorboard),
+    )
 
 
-def _newest(client: Client, config: str, last: int) -> list[Job]:
+def _latest_training_jobs(client: Client, config: str, last: int) -> list[Job]:
     """Return the latest job of each recent training run on each node that ran it."""
     response = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
     jobs = sorted([*response.active_jobs, *response.ended_jobs], key=lambda job: -job.granted_at_ms)
@@ -65,7 +68,7 @@ def _newest(client: Client, config: str, last: int) -> list[Job]:
     return [job for job in jobs if job.work in items and latest_jobs[job.work, job.peer] is job]
 
 
-def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
+def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     state = "runs" if job.actual in LIVE_JOB else str(job.actual)
     try:
         report = client.job_losses(job.job, most=EXPORT_POINTS if folder else SUMMARY_POINTS)
@@ -77,11 +80,11 @@ def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     file = ""
     if folder is not None:
         path = run_folder(folder.expanduser(), job.config, job.work)
-        path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{file_name(job.job)}"
-        points = _points(report)
+        path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{id_to_file_name(job.job)}"
+        points = _curves_to_points(report)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(path, event_files.file_header(points[0].at_s) + event_files.encode(points))
+            write_atomically(path, event_files.file_header(points[0].at_s) + event_files.encode_points(points))
         except OSError as error:
             raise fail(f"{path} cannot be written: {error.strerror}; choose another directory.", EXIT_USAGE) from error
         file = str(path)
@@ -90,7 +93,7 @@ def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     return TrainingLosses(report.run, job.peer, state, steps, ends, file)
 
 
-def _points(report: JobLosses) -> list[Point]:
+def _curves_to_points(report: JobLosses) -> list[ScalarPoint]:
     """Convert loss curves to points, merging the values that the program reported at the same time and step."""
 
     def values(name: str, curve: Curve) -> Iterable[tuple[tuple[int, int], str, float]]:
@@ -102,12 +105,12 @@ def _points(report: JobLosses) -> list[Point]:
         key=lambda sample: sample[0],
     )
     return [
-        Point(step, report.began_at_ms / 1000 + seconds, {name: value for _, name, value in group})
+        ScalarPoint(step, report.began_at_ms / 1000 + seconds, {name: value for _, name, value in group})
         for (seconds, step), group in groupby(samples, key=lambda sample: sample[0])
     ]
 
 
-def _lines(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
+def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
     def course(row: TrainingLosses) -> str:
         return row.problem or ", ".join(
             f"{name} {_format_loss_range(first, end)}" for name, (first, end) in row.losses.items()

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliCall, Limit, OfConfig, Reason, fail
-from ringrift_cluster.cli.core.durations import seconds
-from ringrift_cluster.cli.render.format import many
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliContext, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.render.format import format_count
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
 from statemachine.tallies import wins_draws_losses
@@ -19,7 +19,7 @@ app = Group(help="List rated match results, or void incorrect ones.")
 
 @app.command("list")
 def matches(
-    call: CliCall,
+    call: CliContext,
     config: OfConfig = "",
     player: Annotated[
         str,
@@ -36,7 +36,7 @@ def matches(
 
 @app.command("void")
 def void(
-    call: CliCall,
+    call: CliContext,
     match: Annotated[str, Argument(help="The match ID.")] = "",
     node: Annotated[str, Option(help="Void all matches that this node reported, instead of a single match.")] = "",
     since: Annotated[str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.")] = "",
@@ -46,21 +46,26 @@ def void(
     if bool(match) == bool(node) or (since and not node):
         raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
     if match:
-        call.emit(call.client.void_match(match, reason), outcome_line(f"match {match} is excluded from the ratings"))
+        call.emit(
+            call.client.void_match(match, reason), outcome_renderer(f"match {match} is excluded from the ratings")
+        )
         return
-    response = call.client.void_node_matches(node, reason, max_age_s=seconds(since, "--since") if since else 0)
+    response = call.client.void_node_matches(
+        node, reason, max_age_s=parse_duration_seconds(since, "--since") if since else 0
+    )
     call.emit(
-        response, outcome_line(f"{many(response.result, 'match', 'matches')} from {node} excluded from the ratings")
+        response,
+        outcome_renderer(f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"),
     )
 
 
 @app.command("nodes")
-def nodes(call: CliCall) -> None:
+def nodes(call: CliContext) -> None:
     """Compare each node's results with those of other nodes."""
-    call.emit(call.client.node_results(), _node_lines)
+    call.emit(call.client.node_results(), _format_results_by_node)
 
 
-def _node_lines(value: NodeResults) -> Iterable[Printable]:
+def _format_results_by_node(value: NodeResults) -> Iterable[Printable]:
     if value.audits:
         yield Table.of(value.audits, "match config node=node_id repeated_by result=verdict")
     if not value.nodes:

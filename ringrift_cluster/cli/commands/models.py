@@ -14,7 +14,7 @@ from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
     EXIT_NOT_FOUND,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     Config,
     Limit,
     OfConfig,
@@ -22,11 +22,11 @@ from ringrift_cluster.cli.core.context import (
     fail,
     warn_unknown_config,
 )
-from ringrift_cluster.cli.render.format import ago, pairs, short
+from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
-from statemachine.models.registry import failed_tests_of, model_of
+from statemachine.models.registry import failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.tallies import wins_draws_losses
@@ -47,14 +47,14 @@ app = Group(help="Manage trained models.")
 
 
 @app.command("list")
-def model_list(call: CliCall, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
+def model_list(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first (the default subcommand)."""
     page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
     columns = "config generation status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
-    call.emit_list(page, columns, {"evidence": _evidence}, config=config)
+    call.emit_list(page, columns, {"evidence": _explain_model_status}, config=config)
 
 
-def _evidence(row: Model) -> str:
+def _explain_model_status(row: Model) -> str:
     """Explain why a model has its status, or why a candidate was not tested."""
     if (failed := failed_tests_of(row)) is not None:
         return f"not tested: {failed.reason}"
@@ -79,30 +79,30 @@ def _split_model_argument(words: list[str]) -> tuple[str, str]:
 
 
 @app.command("show", config_first=True)
-def show(call: CliCall, model: ModelArgument) -> None:
+def show(call: CliContext, model: ModelArgument) -> None:
     """Show a model's provenance and why it was promoted.
 
     The output includes the model's code version, parameters, games, parent, machine time and gating match.
     """
     config, name = _split_model_argument(model)
     view = call.client.model(name, ModelQuery(config=config))
-    call.emit(view, lambda value: _origin(value, call.client.raft_state().clock_ms))
+    call.emit(view, lambda value: _format_model_provenance(value, call.client.raft_state().clock_ms))
 
 
-def _origin(value: ModelView, now_ms: int) -> Iterable[str]:
+def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     model = value.model
-    promoted = f", promoted {ago(model.promoted_at_ms, now_ms)}" if model.promoted_at_ms else ""
-    parent = f" from {value.names.get(model.parent, short(model.parent))}" if model.parent else ""
+    promoted = f", promoted {format_time_ago(model.promoted_at_ms, now_ms)}" if model.promoted_at_ms else ""
+    parent = f" from {value.names.get(model.parent, shorten_digest(model.parent))}" if model.parent else ""
     origin = "trained" if model.work else "imported"
     kept = "; protected from deletion" if model.kept else ""
     yield (
         f"{model.config} g{model.generation} is {_STATUS[model.status]}{promoted}, "
-        f"{origin} {ago(model.created_at_ms, now_ms)}{parent}{kept}"
+        f"{origin} {format_time_ago(model.created_at_ms, now_ms)}{parent}{kept}"
     )
     lines = [("sha256", model.digest)]
     if value.derivation is not None:
         lines += provenance_lines(value.derivation, value.names, model.created_at_ms)
-        lines.append(("template", f"{value.derivation.template} {pairs(value.derivation.params)}".strip()))
+        lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))
     test = next(
         (
             gauntlet
@@ -111,7 +111,9 @@ def _origin(value: ModelView, now_ms: int) -> Iterable[str]:
         ),
         None,
     )
-    lines.append(("test", _result(test, value.names) if test is not None else _evidence(model)))
+    lines.append(
+        ("test", _format_gauntlet_result(test, value.names) if test is not None else _explain_model_status(model))
+    )
     if value.missing:
         lines.append(("reproduce", f"not possible: {value.missing}"))
     for name, text in lines:
@@ -127,36 +129,36 @@ _STATUS = {
 }
 
 
-def _result(test: Gauntlet, names: dict[str, str]) -> str:
+def _format_gauntlet_result(test: Gauntlet, names: dict[str, str]) -> str:
     """Format a gauntlet's result from the candidate's point of view."""
     won, drawn, lost = wins_draws_losses(test.tally)
-    opponent = names.get(model_of(test.spec.opponent), test.spec.opponent)
+    opponent = names.get(participant_model_digest(test.spec.opponent), test.spec.opponent)
     return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost ({test.spec.gauntlet})"
 
 
 @app.command("keep", config_first=True)
-def keep(call: CliCall, model: ModelArgument) -> None:
+def keep(call: CliContext, model: ModelArgument) -> None:
     """Protect a model and its inputs from deletion.
 
     The inputs are the games, parent model and code version that are needed to reproduce the model.
     """
-    _keep(call, model, keep=True)
+    _set_model_retention(call, model, keep=True)
 
 
 @app.command("release", config_first=True)
-def release(call: CliCall, model: ModelArgument) -> None:
+def release(call: CliContext, model: ModelArgument) -> None:
     """Undo `models keep`, so that normal retention applies."""
-    _keep(call, model, keep=False)
+    _set_model_retention(call, model, keep=False)
 
 
-def _keep(call: CliCall, words: list[str], *, keep: bool) -> None:
+def _set_model_retention(call: CliContext, words: list[str], *, keep: bool) -> None:
     config, name = _split_model_argument(words)
     call.client.keep_model(name, config, keep=keep)
     view = call.client.model(name, ModelQuery(config=config))
-    call.emit(view, _kept)
+    call.emit(view, _format_retention_result)
 
 
-def _kept(value: ModelView) -> Iterable[str]:
+def _format_retention_result(value: ModelView) -> Iterable[str]:
     model = value.model
     retention = "protected from deletion" if model.kept else "subject to normal retention"
     yield f"{model.config} g{model.generation} is {retention}"
@@ -166,7 +168,7 @@ def _kept(value: ModelView) -> Iterable[str]:
 
 @app.command("reproduce", config_first=True)
 def reproduce(
-    call: CliCall,
+    call: CliContext,
     model: ModelArgument,
     candidate: Annotated[bool, Option("--candidate", help="Test the new model like every other candidate.")] = False,
 ) -> None:
@@ -177,17 +179,17 @@ def reproduce(
     The config's training pipeline is not affected. The new model is only stored as a file, unless --candidate is given.
     """
     config, name = _split_model_argument(model)
-    call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _reproduction_lines)
+    call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _format_reproduction)
 
 
-def _reproduction_lines(value: Remade) -> Iterable[str]:
+def _format_reproduction(value: Remade) -> Iterable[str]:
     yield f"{value.work_id} is {value.status}"
     yield from value.notes
 
 
 @app.command("get")
 def get(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     model: Annotated[
         str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")
@@ -208,7 +210,7 @@ def get(
 
 @app.command("add")
 def add(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     file: Annotated[Path, Argument(help="The model file to import.")],
     force: ForceConfig = False,
@@ -219,12 +221,12 @@ def add(
     refuse_mistyped_configs(call.client, [config], force=force)
     digest = call.client.upload(file, kind="model", config=config)
     row = call.client.model(digest).model
-    call.emit(row, lambda model: [f"{short(model.digest)} is {model.status} g{model.generation} of {config}"])
+    call.emit(row, lambda model: [f"{shorten_digest(model.digest)} is {model.status} g{model.generation} of {config}"])
 
 
 @app.command("promote")
 def promote(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     model: Annotated[
         str,
@@ -240,12 +242,12 @@ def promote(
     The reason is recorded with the model and in the event. To restore a former champion, use `models rollback`.
     """
     response = call.client.promote(config, model, reason)
-    call.emit(response, outcome_line(f"{short(response.result['model'])} is the champion of {config}"))
+    call.emit(response, outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}"))
 
 
 @app.command("rollback")
 def rollback(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     reason: Reason = DEFAULT_REASON,
     model: Annotated[
@@ -264,4 +266,4 @@ def rollback(
             raise fail(f"{config} has no former champion.", EXIT_NOT_FOUND)
         model = max(former, key=lambda row: row.promoted_at_ms).digest
     response = call.client.rollback(config, model, reason)
-    call.emit(response, outcome_line(f"{short(response.result['model'])} is the champion of {config}"))
+    call.emit(response, outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}"))

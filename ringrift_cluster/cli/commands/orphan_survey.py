@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.client import Client, ClientError
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.artifacts import STORE
@@ -42,7 +42,7 @@ class OrphanedFile(Struct, frozen=True):
 
 
 @dataclass
-class Survey:
+class OrphanSurveyResult:
     #: Sorted oldest first.
     files: list[OrphanedFile] = field(default_factory=list)
     #: Maps each holder (a node or bucket) to the node that manages it.
@@ -53,24 +53,26 @@ class Survey:
     unclaimed: dict[str, str] = field(default_factory=dict)
 
 
-def survey(client: Client, only_holder: str = "") -> Survey:
+def survey_orphans(client: Client, only_holder: str = "") -> OrphanSurveyResult:
     """Query every node and bucket, or only one of them."""
-    result = Survey()
+    result = OrphanSurveyResult()
     candidates: dict[str, list[str]] = {}
     for peer in client.peers().peers:
         buckets = [label for label in peer.facts.labels if label.startswith(STORE)]
         for holder in (peer.peer, *buckets) if peer.role != SSH else ():
             candidates.setdefault(holder, []).extend([peer.peer] if peer.status is not PeerStatus.DEAD else [])
-    copies: dict[str, dict[str, Orphan]] = {}
+    copies: dict[str, dict[str, OrphanedCopy]] = {}
     for holder, nodes in sorted(candidates.items()):
         if only_holder in ("", holder):
-            for orphan in _list_holder(client, holder, sorted(nodes), result):
+            for orphan in _list_holder_orphans(client, holder, sorted(nodes), result):
                 copies.setdefault(orphan.digest, {})[holder] = orphan
-    result.files = sorted(map(merge, copies.values()), key=_age)
+    result.files = sorted(map(merge_orphan_copies, copies.values()), key=_age_sort_key)
     return result
 
 
-def _list_holder(client: Client, holder: str, nodes: Sequence[str], result: Survey) -> list[Orphan]:
+def _list_holder_orphans(
+    client: Client, holder: str, nodes: Sequence[str], result: OrphanSurveyResult
+) -> list[OrphanedCopy]:
     """List a holder's orphans through the first of `nodes` that manages it, and record that node or the failure."""
     reason = "no live node manages it" if holder.startswith(STORE) else "the node is down"
     for node in nodes:
@@ -93,10 +95,10 @@ def _list_holder(client: Client, holder: str, nodes: Sequence[str], result: Surv
     return []
 
 
-def merge(copies: dict[str, Orphan]) -> OrphanedFile:
+def merge_orphan_copies(copies: dict[str, OrphanedCopy]) -> OrphanedFile:
     """Combine the copies of a file, given by holder. A holder that was offline may have outdated metadata."""
 
-    def recency(copy: Orphan) -> tuple[bool, int, int, int]:
+    def recency(copy: OrphanedCopy) -> tuple[bool, int, int, int]:
         model = copy.metadata.model
         progress = (model.promoted_at_ms, _LIFECYCLE.index(model.status)) if model else (0, 0)
         return (copy.metadata.artifact is not None, *progress, copy.size_bytes)
@@ -107,12 +109,12 @@ def merge(copies: dict[str, Orphan]) -> OrphanedFile:
     return OrphanedFile(best.digest, size_bytes, modified_ms, tuple(sorted(copies)), best.metadata, best.file_format)
 
 
-def _age(file: OrphanedFile) -> tuple[int, int, str]:
+def _age_sort_key(file: OrphanedFile) -> tuple[int, int, str]:
     artifact = file.metadata.artifact
     return (artifact.seq if artifact else 0, file.modified_ms, file.digest)
 
 
-def registrations(files: Iterable[OrphanedFile]) -> list[RegisterOrphan]:
+def build_registration_commands(files: Iterable[OrphanedFile]) -> list[RegisterOrphan]:
     """Build the commands for files with metadata. Only the latest champion of each config keeps that status."""
     commands = []
     champions: dict[str, tuple[int, str]] = {}

@@ -11,10 +11,15 @@ import click
 from click.exceptions import Exit
 from msgspec import Struct
 
-from ringrift_cluster.cli.commands.orphan_survey import OrphanedFile, Survey, registrations, survey
+from ringrift_cluster.cli.commands.orphan_survey import (
+    OrphanedFile,
+    OrphanSurveyResult,
+    build_registration_commands,
+    survey_orphans,
+)
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliCall, OfConfig, fail
-from ringrift_cluster.cli.render.format import many, size
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliContext, OfConfig, fail
+from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES
@@ -49,16 +54,16 @@ class OrphanChanges(Struct, frozen=True):
 
 
 def orphans(
-    call: CliCall, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
+    call: CliContext, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
 ) -> None:
     """List orphaned files left by other clusters. Covers all nodes and buckets."""
-    result = _survey(call, node)
-    files = _select(result.files, digests, kind, config)
-    call.emit(OrphanList(files, result.skipped), lambda _: _lines(files, "kept"))
+    result = _run_orphan_survey(call, node)
+    files = _filter_orphans(result.files, digests, kind, config)
+    call.emit(OrphanList(files, result.skipped), lambda _: _format_orphan_list(files, "kept"))
 
 
 def register(
-    call: CliCall,
+    call: CliContext,
     digests: Digests = None,
     kind: Annotated[str, Option(help="For files without metadata: model or games.")] = "",
     config: Annotated[str, Option(help="For files without metadata: their game config.", names="config")] = "",
@@ -78,8 +83,8 @@ def register(
             " --config CONFIG --games N.",
             EXIT_USAGE,
         )
-    result = _survey(call, "")
-    files = _select(result.files, digests)
+    result = _run_orphan_survey(call, "")
+    files = _filter_orphans(result.files, digests)
     if not digests:
         files = [file for file in files if file.kind in ("model", "games") and file.config]
     for file in files:
@@ -87,28 +92,34 @@ def register(
             raise fail(f"{file.digest[:12]} has metadata; register it without --kind and --config.", EXIT_USAGE)
         if not is_described and not file.kind:
             raise fail(f"{file.digest[:12]} has no metadata; specify --kind and --config.", EXIT_USAGE)
-    commands = [_described(file, kind, config, games, name) for file in files] if is_described else registrations(files)
-    rejected = {} if dry_run else _commit(call, commands)
+    commands = (
+        [_build_manual_registration(file, kind, config, games, name) for file in files]
+        if is_described
+        else build_registration_commands(files)
+    )
+    rejected = {} if dry_run else _register_orphans(call, commands)
     registered = [file for file in files if file.digest not in rejected]
     action = "would be registered" if dry_run else "registered"
-    call.emit(OrphanChanges(registered, result.skipped, dry_run, rejected), lambda _: _lines(registered, action))
+    call.emit(
+        OrphanChanges(registered, result.skipped, dry_run, rejected), lambda _: _format_orphan_list(registered, action)
+    )
     if not dry_run:
-        _note_candidates(call, [command for command in commands if command.digest not in rejected])
+        _print_promotion_hint(call, [command for command in commands if command.digest not in rejected])
     if remaining := len(result.files) - len(files):
-        _note(f"{many(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
+        _print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
     for reason in dict.fromkeys(rejected.values()):
-        _note(f"not registered: {reason}")
+        _print_notice(f"not registered: {reason}")
     if rejected:
         raise Exit(EXIT_REFUSED)
 
 
-def _described(file: OrphanedFile, kind: str, config: str, games: int, name: str) -> RegisterOrphan:
+def _build_manual_registration(file: OrphanedFile, kind: str, config: str, games: int, name: str) -> RegisterOrphan:
     name = name or (GAME_FILE_NAMES.get(file.file_format, "") if games else "")
     counts = {"games": games} if games else {}
     return RegisterOrphan(file.digest, file.size_bytes, kind, file.holders, config, name, counts)
 
 
-def _commit(call: CliCall, commands: Sequence[RegisterOrphan]) -> dict[str, str]:
+def _register_orphans(call: CliContext, commands: Sequence[RegisterOrphan]) -> dict[str, str]:
     """Register files, and return the reasons for rejections by digest."""
     rejected: dict[str, str] = {}
     for start in range(0, len(commands), PAGE_FILES):
@@ -118,20 +129,20 @@ def _commit(call: CliCall, commands: Sequence[RegisterOrphan]) -> dict[str, str]
     return rejected
 
 
-def _note_candidates(call: CliCall, commands: Sequence[RegisterOrphan]) -> None:
+def _print_promotion_hint(call: CliContext, commands: Sequence[RegisterOrphan]) -> None:
     """Explain how to promote a former cluster's champion that did not become the champion here."""
     previous = [command for command in commands if command.status is ModelStatus.CHAMPION]
     champions = call.client.status().champions if previous else {}
     for command in previous:
         if champions.get(command.config) != command.digest:
-            _note(
+            _print_notice(
                 f"{command.digest[:12]} was the champion of {command.config} and is now a candidate; to skip its gating"
                 f" match, run `ringrift-node models promote {command.config} {command.digest[:12]} --reason recovered`"
             )
 
 
 def purge(
-    call: CliCall,
+    call: CliContext,
     digests: Digests = None,
     node: Holder = "",
     kind: OfKind = "",
@@ -140,16 +151,16 @@ def purge(
     yes: Yes = False,
 ) -> None:
     """Permanently delete orphaned files of other clusters. Files that this cluster lists are never deleted."""
-    result = _survey(call, node)
-    files = _select(result.files, digests, kind, config)
+    result = _run_orphan_survey(call, node)
+    files = _filter_orphans(result.files, digests, kind, config)
     if dry_run or not files:
         action = "would be deleted" if dry_run else "deleted"
-        call.emit(OrphanChanges(files, result.skipped, dry_run), lambda _: _lines(files, action))
+        call.emit(OrphanChanges(files, result.skipped, dry_run), lambda _: _format_orphan_list(files, action))
         return
     holders = sorted({holder for file in files for holder in file.holders})
     if unclaimed := [holder for holder in holders if holder in result.unclaimed]:
         raise fail(f"{unclaimed[0]} belongs to another cluster; claim it, or select a --node.", EXIT_REFUSED)
-    models = many(sum(file.kind == "model" for file in files), "model")
+    models = format_count(sum(file.kind == "model" for file in files), "model")
     unknown = sum(not file.kind for file in files)
     _confirm(call, f"Permanently delete {_total(files)}, including {models} and {unknown} of unknown kind", yes=yes)
     deleted: set[str] = set()
@@ -163,12 +174,12 @@ def purge(
 
 
 def claim_bucket(
-    call: CliCall,
+    call: CliContext,
     bucket: Annotated[str, Argument(help="Only this bucket (store:BUCKET/PREFIX).")] = "",
     yes: Yes = False,
 ) -> None:
     """Take over the buckets of a lost cluster. No file is deleted."""
-    result = _survey(call, bucket, note_unclaimed=False)
+    result = _run_orphan_survey(call, bucket, note_unclaimed=False)
     for holder, owner in result.unclaimed.items():
         _confirm(call, f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes)
     claimed = [call.client.claim_bucket(result.nodes[holder], holder) for holder in result.unclaimed]
@@ -176,7 +187,7 @@ def claim_bucket(
     call.emit(claimed, lambda _: lines or ["no examined bucket belongs to another cluster"])
 
 
-def _confirm(call: CliCall, question: str, *, yes: bool) -> None:
+def _confirm(call: CliContext, question: str, *, yes: bool) -> None:
     if yes:
         return
     if call.as_json or not sys.stdin.isatty():
@@ -184,18 +195,20 @@ def _confirm(call: CliCall, question: str, *, yes: bool) -> None:
     click.confirm(f"{question}?", abort=True, err=True)
 
 
-def _survey(call: CliCall, holder: str, *, note_unclaimed: bool = True) -> Survey:
-    result = survey(call.client, holder)
+def _run_orphan_survey(call: CliContext, holder: str, *, note_unclaimed: bool = True) -> OrphanSurveyResult:
+    result = survey_orphans(call.client, holder)
     if holder and not result.nodes and not result.skipped:
         raise fail(f"Unknown node or bucket: {holder}; see `ringrift-node artifacts manifest`.", EXIT_NOT_FOUND)
     for name, reason in result.skipped.items():
-        _note(f"skipped {name}: {reason}")
+        _print_notice(f"skipped {name}: {reason}")
     for name, owner in result.unclaimed.items() if note_unclaimed else ():
-        _note(f"{name} belongs to cluster {owner}; if that cluster is gone, run `ringrift-node artifacts claim-bucket`")
+        _print_notice(
+            f"{name} belongs to cluster {owner}; if that cluster is gone, run `ringrift-node artifacts claim-bucket`"
+        )
     return result
 
 
-def _select(
+def _filter_orphans(
     files: Sequence[OrphanedFile], digests: Sequence[str] | None, kind: str = "", config: str = ""
 ) -> list[OrphanedFile]:
     """Filter files. Exit unless each of `digests` identifies exactly one."""
@@ -216,31 +229,31 @@ def _select(
     ]
 
 
-def _details(file: OrphanedFile) -> str:
+def _format_file_details(file: OrphanedFile) -> str:
     artifact, model = file.metadata.artifact, file.metadata.model
     if model is not None:
         return f"g{model.generation} {model.status}"
     if artifact is not None:
-        return many(artifact.counts["games"], "game") if "games" in artifact.counts else artifact.name
+        return format_count(artifact.counts["games"], "game") if "games" in artifact.counts else artifact.name
     return f"{file.file_format} {datetime.fromtimestamp(file.modified_ms / 1000, UTC):%Y-%m-%d %H:%MZ}".strip()
 
 
 _CELLS: Cells = {
     "kind": lambda file: file.kind or UNKNOWN,
-    "details": _details,
+    "details": _format_file_details,
     "cluster": lambda file: file.metadata.cluster_id[:8],
 }
 
 
-def _lines(files: Sequence[OrphanedFile], action: str) -> Iterable[Printable]:
+def _format_orphan_list(files: Sequence[OrphanedFile], action: str) -> Iterable[Printable]:
     if files:
         yield Table.of(files, "digest kind config details size=size_bytes:bytes cluster holders", _CELLS)
     yield f"{_total(files)} {action}"
 
 
 def _total(files: Sequence[OrphanedFile]) -> str:
-    return f"{many(len(files), 'file')} ({size(sum(file.size_bytes for file in files))})"
+    return f"{format_count(len(files), 'file')} ({format_byte_size(sum(file.size_bytes for file in files))})"
 
 
-def _note(text: str) -> None:
+def _print_notice(text: str) -> None:
     print_text(f"ringrift-node: {text}", err=True)

@@ -10,26 +10,26 @@ import msgspec
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.gpus import gpus_app
-from ringrift_cluster.cli.commands.why import explanation_lines
+from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.command import Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
     EXIT_REFUSED,
-    CliCall,
+    CliContext,
     Limit,
     Node,
     Reason,
     fail,
 )
-from ringrift_cluster.cli.core.durations import seconds
-from ringrift_cluster.cli.render.format import many
-from ringrift_cluster.cli.render.output import outcome_line, print_text
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.render.format import format_count
+from ringrift_cluster.cli.render.output import outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
-from statemachine.artifacts.last_copies import LastCopies
+from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.schema.peers import Peer
 
 #: How often the jobs of a draining node are checked.
@@ -44,7 +44,7 @@ app = Group(help="List and inspect the nodes of the cluster.")
 
 
 @app.command("list")
-def listing(call: CliCall, limit: Limit = 1000) -> None:
+def listing(call: CliContext, limit: Limit = 1000) -> None:
     """List all nodes."""
     response = call.client.peers(PeerFilter(limit=limit))
     columns = (
@@ -55,29 +55,29 @@ def listing(call: CliCall, limit: Limit = 1000) -> None:
         "gpus": lambda row: len(row.facts.gpus),
         # Free space beyond the node's reserve. Some nodes do not report disk usage.
         "free_disk": lambda row: row.facts.disk_free_bytes if row.facts.disk_bytes else None,
-        "note": _peer_note,
+        "note": _format_node_conditions,
     }
     call.emit_list(response, columns, cells, note=f"{response.alive} alive of {response.total}")
 
 
 @app.command("show")
-def show(call: CliCall, node_id: Node) -> None:
+def show(call: CliContext, node_id: Node) -> None:
     """Show one node, and why it does or does not receive jobs."""
-    call.emit(call.client.peer(node_id), _node_lines)
+    call.emit(call.client.peer(node_id), _format_node_details)
 
 
-def _node_lines(view: PeerView) -> Iterable[Printable]:
+def _format_node_details(view: PeerView) -> Iterable[Printable]:
     columns = "node=peer status role slots=facts.cpu_slots gpus release=facts.release address note"
-    yield Table.of([view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _peer_note})
+    yield Table.of([view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _format_node_conditions})
     if view.why is not None:
-        yield from explanation_lines(view.why)
+        yield from format_explanation(view.why)
 
 
-def _peer_note(row: Peer) -> str:
+def _format_node_conditions(row: Peer) -> str:
     drained = f"draining: {row.drain_reason}".rstrip(": ") if row.draining else ""
     quarantined = f"quarantined: {row.held_reason}" if row.held_until_ms else ""
     left = f"left: {row.left}" if row.left else ""
-    failures = many(row.failures, "failure") if row.failures else ""
+    failures = format_count(row.failures, "failure") if row.failures else ""
     return "; ".join(part for part in (left, drained, quarantined, row.facts.not_ready, failures) if part)
 
 
@@ -88,11 +88,11 @@ class DrainProgress(msgspec.Struct, frozen=True):
     ended: tuple[str, ...]
     running: int
     problem: str = ""
-    last_copies: LastCopies = LastCopies()
+    last_copies: LastCopySummary = LastCopySummary()
 
 
 def drain(
-    call: CliCall,
+    call: CliContext,
     node_id: Node,
     reason: Reason = "",
     deadline: Annotated[
@@ -112,17 +112,18 @@ def drain(
     that the node was undrained, its jobs did not stop, or its files cannot be copied.
     """
     # A deadline of 0 means no deadline, so --stop-jobs uses 1 ms.
-    deadline_s = 0.001 if stop_jobs else seconds(deadline)
+    deadline_s = 0.001 if stop_jobs else parse_duration_seconds(deadline)
     result = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
     if not monitor:
         call.emit(
-            result, outcome_line(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}")
+            result,
+            outcome_renderer(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}"),
         )
         return
     progress = DrainProgress(node_id, (), 0)
     try:
         for progress in watch_drain(call.client, node_id, deadline_s):
-            call.emit(progress, _progress_lines)
+            call.emit(progress, _format_drain_progress)
     except KeyboardInterrupt:
         undo = f"run `ringrift-node undrain {node_id}` to resume scheduling"
         raise fail(f"{node_id} is still draining; {undo}.", EXIT_INTERRUPTED) from None
@@ -147,7 +148,7 @@ def watch_drain(
             sleep(POLL_INTERVAL_S)  # The leader is briefly unavailable; the drain continues regardless.
             continue
         live, problem = {job.job for job in view.jobs}, ""
-        copies = view.last_copies or LastCopies()
+        copies = view.last_copies or LastCopySummary()
         changed, previous_copies = copies.count != previous_copies, copies.count
         if changed or live:
             changed_s = monotonic_s()
@@ -155,7 +156,7 @@ def watch_drain(
         if busy and not view.peer.draining:
             problem = f"{node} was undrained"
         elif live and deadline_s and monotonic_s() - started_s > deadline_s + OVERDUE_S:
-            problem = f"{many(len(live), 'job')} of {node} still running long after the deadline"
+            problem = f"{format_count(len(live), 'job')} of {node} still running long after the deadline"
         elif not live and copies.obstacle:
             problem = f"the files cannot be copied: {copies.obstacle}"
         elif copies.count and monotonic_s() - changed_s > STALLED_S:
@@ -169,26 +170,26 @@ def watch_drain(
         sleep(POLL_INTERVAL_S)
 
 
-def _progress_lines(value: DrainProgress) -> Iterator[str]:
+def _format_drain_progress(value: DrainProgress) -> Iterator[str]:
     yield from (f"{job} ended" for job in value.ended)
     if value.last_copies.count:
         limit = last_copies.MAX_LISTED if value.problem else 3
-        yield f"{value.node} has the last copy of {last_copies.describe(value.last_copies, limit)}"
+        yield f"{value.node} has the last copy of {last_copies.describe_last_copies(value.last_copies, limit)}"
     if value.problem:
         yield f"! {value.problem}"
     elif value.running:
-        yield f"{many(value.running, 'job')} still on {value.node}"
+        yield f"{format_count(value.running, 'job')} still on {value.node}"
     elif not value.last_copies.count:
         yield f"{value.node} is empty"
 
 
-def undrain(call: CliCall, node_id: Node) -> None:
+def undrain(call: CliContext, node_id: Node) -> None:
     """Resume scheduling jobs on a node."""
-    call.emit(call.client.undrain(node_id), outcome_line(f"{node_id} accepts jobs again"))
+    call.emit(call.client.undrain(node_id), outcome_renderer(f"{node_id} accepts jobs again"))
 
 
 def retire(
-    call: CliCall,
+    call: CliContext,
     node_id: Node,
     reason: Reason = "",
     force: Annotated[bool, Option("--force", help="Retire the node even if it has the last copy of a file.")] = False,
@@ -198,7 +199,7 @@ def retire(
     The command fails if the node has the last copy of a file, unless the node is dead or --force is given.
     """
     view = call.client.peer(node_id)
-    copies = view.last_copies or LastCopies()
+    copies = view.last_copies or LastCopySummary()
     try:
         # Releases before 0.4.0 report no last copies, have no guard, and reject `force`.
         result = call.client.remove_peer(node_id, reason, force=force and view.last_copies is not None)
@@ -207,9 +208,9 @@ def retire(
             raise
         hint = f"if its process has exited, try again when `ringrift-node nodes` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
-    call.emit(result, outcome_line(f"{node_id} was removed from the cluster"))
+    call.emit(result, outcome_renderer(f"{node_id} was removed from the cluster"))
     if copies.count:
-        files = last_copies.describe(copies, last_copies.MAX_LISTED)
+        files = last_copies.describe_last_copies(copies, last_copies.MAX_LISTED)
         print_text(f"! {node_id} had the last copy of {files}; keep its data directory to recover them", err=True)
 
 

@@ -11,7 +11,7 @@ import msgspec
 from executors.engines import positions
 from executors.engines.protocol import Turn
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import CliCall, Config
+from ringrift_cluster.cli.core.context import CliContext, Config
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played
@@ -22,7 +22,7 @@ COMMANDS_HELP = "`back` undoes your last move, `hint` shows the model's choice, 
 
 
 def play(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     model: Annotated[
         str, Argument(help="The opponent: champion, a generation such as g12, or a digest prefix.", names="model")
@@ -33,7 +33,7 @@ def play(
 
     With --json, the complete game is printed when it ends.
     """
-    game = _Game(call.client, config, model, player, quiet=call.as_json)
+    game = _InteractiveGame(call.client, config, model, player, quiet=call.as_json)
     try:
         game.play()
     except click.Abort:  # End of input, or Ctrl-C.
@@ -41,7 +41,7 @@ def play(
     call.emit(msgspec.structs.replace(game.now, positions=tuple(game.seen)), lambda _: [])
 
 
-class _Game:
+class _InteractiveGame:
     def __init__(self, client: Client, config: str, model: str, player: int, *, quiet: bool) -> None:
         self._client = client
         self._config = config
@@ -54,11 +54,11 @@ class _Game:
 
     def play(self) -> None:
         """Play until the game is over or the user quits. Raises Abort on Ctrl-C or end of input."""
-        self._print(f"You are player {self._player} against {self.now.config} {self.now.name}; {COMMANDS_HELP}.")
+        self._print_lines(f"You are player {self._player} against {self.now.config} {self.now.name}; {COMMANDS_HELP}.")
         while True:
-            self._print("", *self._board())
+            self._print_lines("", *self._format_board())
             if self.now.result:
-                self._print(self.now.result)
+                self._print_lines(self.now.result)
                 return
             word = click.prompt("your move", prompt_suffix=": ", err=True).strip()
             if word == "quit" and word not in self._legal_moves:
@@ -77,14 +77,16 @@ class _Game:
             self.seen += response.positions
             self.now = response
         elif entry == "hint":
-            self._print(f"{self.now.name} would play {turn.choice}")
+            self._print_lines(f"{self.now.name} would play {turn.choice}")
         elif entry in ("back", "new"):
             user_turns = [index for index, position in enumerate(self.seen[:-1]) if position.player == self._player]
             keep = user_turns[-1] if user_turns and entry == "back" else 0
             self.now = self._ask(self.now.moves[:keep])
             self.seen = [*self.seen[:keep], *self.now.positions]
         else:
-            self._print(f"{entry!r} is not a legal move; {self._choices(len(turn.moves))}. Commands: {COMMANDS_HELP}")
+            self._print_lines(
+                f"{entry!r} is not a legal move; {self._format_legal_moves(len(turn.moves))}. Commands: {COMMANDS_HELP}"
+            )
 
     def _ask(self, moves: list[str]) -> Played:
         while True:
@@ -95,23 +97,23 @@ class _Game:
                     raise
                 # The model needs longer than the client's retry period, so send the request again.
 
-    def _board(self) -> Iterable[str]:
+    def _format_board(self) -> Iterable[str]:
         position = self.now.positions[-1]
         if len(self.seen) > 1:
             previous = self.seen[-2]
             yield f"player {previous.player} played {previous.text or 'in [ ]'}"
             position = msgspec.structs.replace(position, move=previous.move[-1:])
-        yield from positions.as_text(position)
+        yield from positions.render_board_text(position)
         if position.value and position.moves:
             yield "expected score: " + ", ".join(f"player {n} {score:.0%}" for n, score in enumerate(position.value, 1))
         if position.moves:
-            yield self._choices(MAX_LISTED_MOVES)
+            yield self._format_legal_moves(MAX_LISTED_MOVES)
 
-    def _choices(self, limit: int) -> str:
+    def _format_legal_moves(self, limit: int) -> str:
         names = [*self._legal_moves]
         more = f" and {len(names) - limit} more" if len(names) > limit else ""
         return f"legal moves: {' '.join(names[:limit])}{more}"
 
-    def _print(self, *lines: str) -> None:
+    def _print_lines(self, *lines: str) -> None:
         for line in lines:
             print_text(line, err=self._quiet)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.commands.backup import Tls, first_voter, next_steps, parse_first_voter
+from ringrift_cluster.cli.commands.backup import Tls, describe_restored_cluster, initial_voter_info, parse_first_voter
 from ringrift_cluster.cli.core.command import Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
@@ -37,20 +37,20 @@ def verify_files(data_dir: DataDir, as_json: Json = False) -> None:
     Exit codes: 0 if the files are intact; 1 if they are damaged (the output shows where); 2 if they cannot be read or
     the node is running.
     """
-    from ringrift_cluster.raft.verify import verify
+    from ringrift_cluster.raft.verify import verify_data_dir
 
     try:
-        report = verify(data_dir)
+        report = verify_data_dir(data_dir)
     except LookupError as error:
         raise fail(f"{error.args[0]}.", EXIT_USAGE) from error
     except (RaftError, OSError) as error:
         raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
-    emit(report, as_json, report_lines)
+    emit(report, as_json, format_integrity_report)
     if report.damages:
         raise Exit(EXIT_REFUSED)
 
 
-def report_lines(value: VerifyReport) -> Iterable[Printable]:
+def format_integrity_report(value: VerifyReport) -> Iterable[Printable]:
     if value.node_id or value.entries:
         yield f"voter {value.node_id or '?'} of cluster {value.cluster_id or '?'}, term {value.term}"
         yield (
@@ -95,11 +95,11 @@ def recover_quorum(
     Without --yes-i-have-lost-quorum, the command only describes what it would do. Exit code 2 means that recovery was
     refused and nothing was changed.
     """
-    from ringrift_cluster.raft.recovery import recover, survivor
+    from ringrift_cluster.raft.recovery import read_surviving_state, recover_cluster
 
     member = parse_first_voter(keep, "--keep", tls=tls)
     try:
-        surviving_voter = survivor(data_dir, member.id)
+        surviving_voter = read_surviving_state(data_dir, member.id)
         report = surviving_voter.report
         if surviving_voter.lost and not accept_damage:
             damage_summary = "; ".join(surviving_voter.lost[:3])
@@ -116,9 +116,9 @@ def recover_quorum(
                 "To proceed, add --yes-i-have-lost-quorum.",
                 EXIT_USAGE,
             )
-        new_cluster = recover(data_dir, first_voter(member), surviving_voter)
+        new_cluster = recover_cluster(data_dir, initial_voter_info(member), surviving_voter)
     except (RaftError, OSError) as error:
         raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     for damage in surviving_voter.lost:
         print_text(f"ringrift-node: not recovered: {damage}", err=True)
-    emit(new_cluster, as_json, lambda value: next_steps(value, member, data_dir))
+    emit(new_cluster, as_json, lambda value: describe_restored_cluster(value, member, data_dir))

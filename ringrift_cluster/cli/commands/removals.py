@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument
-from ringrift_cluster.cli.core.context import CliCall, Config, Reason
+from ringrift_cluster.cli.core.context import CliContext, Config, Reason
 from ringrift_cluster.protocol.base import Outcome
 
 
 def remove_games(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     files: Annotated[list[str], Argument(help="Digests from `games list`, or the names of added files.")],
     reason: Reason = "",
@@ -21,11 +21,11 @@ def remove_games(
     Use this command for a file that training cannot read, for example. A training job that uses a removed file restarts
     without it. The nodes delete the files, which cannot be undone.
     """
-    call.emit(call.client.remove_games(config, *files, reason=reason), _lines)
+    call.emit(call.client.remove_games(config, *files, reason=reason), _format_removal_result)
 
 
 def remove_artifacts(
-    call: CliCall,
+    call: CliContext,
     files: Annotated[list[str], Argument(help="Digests from `artifacts list`, or their first 8 or more digits.")],
     reason: Reason = "",
 ) -> None:
@@ -33,9 +33,9 @@ def remove_artifacts(
 
     Artifacts include uploads and job outputs. The nodes delete the files, which cannot be undone.
     """
-    call.emit(call.client.remove_artifacts(*files, reason=reason), _lines)
+    call.emit(call.client.remove_artifacts(*files, reason=reason), _format_removal_result)
 
 
-def _lines(outcome: Outcome) -> Iterable[str]:
+def _format_removal_result(outcome: Outcome) -> Iterable[str]:
     yield from (f"removed {digest}" for digest in outcome.result["removed"])
     yield from (f"cancelled {work}, which needed a removed file" for work in outcome.result["cancelled"])

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import NO_CONFIGS, CliCall, warn_unknown_config
+from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, warn_unknown_config
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, Schedule
 
 
 def schedule(
-    call: CliCall,
+    call: CliContext,
     nodes_for: Annotated[
         str, Option(help="Instead, list the nodes in order of preference for this work type, such as training.")
     ] = "",
@@ -23,13 +23,15 @@ def schedule(
 ) -> None:
     """Show how work is divided among configs and nodes."""
     if nodes_for or config:
-        call.emit(call.client.node_ranking(OfWork(work_type=nodes_for or "selfplay", config=config)), _ranking_lines)
+        call.emit(
+            call.client.node_ranking(OfWork(work_type=nodes_for or "selfplay", config=config)), _format_node_ranking
+        )
         warn_unknown_config(call.client, config)
         return
-    call.emit(call.client.schedule(), lambda value: _lines(value, call.client.status().branches))
+    call.emit(call.client.schedule(), lambda value: _format_schedule(value, call.client.status().branches))
 
 
-def _ranking_lines(value: NodeRanking) -> Iterable[Printable]:
+def _format_node_ranking(value: NodeRanking) -> Iterable[Printable]:
     if not value.nodes:
         yield "no node can run this work"
         return
@@ -56,7 +58,7 @@ def _ranking_penalties(row: RankedNode) -> Iterator[str]:
         yield f"failures: {row.failures}"
 
 
-def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
+def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]:
     cells: Cells = {"config": lambda row: config_label(row.config, branches)}
     configs = group_under_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:

@@ -12,16 +12,16 @@ from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     Limit,
     Params,
     Reason,
     fail,
     name_and_value,
-    number,
-    read_text,
+    parse_numeric_argument,
+    read_text_argument,
 )
-from ringrift_cluster.cli.render.output import outcome_line, start_lines
+from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.decoding import decode_json
 from ringrift_cluster.protocol.ranges import parse_range
@@ -47,7 +47,7 @@ def parse_space_option(text: str) -> tuple[str, Range]:
 
 @app.command("start")
 def start(
-    call: CliCall,
+    call: CliContext,
     space: Annotated[
         list[str] | None,
         Option(
@@ -82,7 +82,9 @@ def start(
     patience: Annotated[
         int, Option(help="Stop after this many generations without improvement. 0 disables the limit.", min=0)
     ] = 0,
-    target: Annotated[float | None, Option(parser=number, help="Stop when a candidate reaches this value.")] = None,
+    target: Annotated[
+        float | None, Option(parser=parse_numeric_argument, help="Stop when a candidate reaches this value.")
+    ] = None,
     search_id: Annotated[
         str | None, Option("--id", help="Search ID. Repeating a search with the same ID has no effect.")
     ] = None,
@@ -97,7 +99,9 @@ def start(
     refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
         try:
-            request = decode_json(msgspec.json.Decoder(SearchStart).decode, read_text(file).encode(), SearchStart)
+            request = decode_json(
+                msgspec.json.Decoder(SearchStart).decode, read_text_argument(file).encode(), SearchStart
+            )
         except ValueError as error:
             raise fail(f"invalid search definition in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
     else:
@@ -123,11 +127,11 @@ def start(
         )
     outcome = call.client.search_start(request)
     name, status = outcome.result["search"], outcome.result["status"]
-    call.emit(outcome, lambda _: start_lines(name, status, "", f"search show {name}"))
+    call.emit(outcome, lambda _: format_start_result(name, status, "", f"search show {name}"))
 
 
 @app.command("list")
-def listing(call: CliCall, limit: Limit = 50) -> None:
+def listing(call: CliContext, limit: Limit = 50) -> None:
     """List searches, newest first."""
     columns = "search=search_id status when:ago generation evaluations failed=failures best parameters reason"
     cells: Cells = {
@@ -141,7 +145,7 @@ def listing(call: CliCall, limit: Limit = 50) -> None:
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     search: Annotated[str, Argument(help="The search ID. Default: the newest search.", ids="search")] = "",
 ) -> None:
     """Show a search's best parameters and candidates."""
@@ -149,10 +153,10 @@ def show(
     if not search and not newest:
         raise fail("no search has been started yet.", EXIT_NOT_FOUND)
     name = search or newest[0].search_id
-    call.emit(call.client.searches(SearchFilter(search_id=name)).searches[0], _detail_lines)
+    call.emit(call.client.searches(SearchFilter(search_id=name)).searches[0], _format_search_details)
 
 
-def _detail_lines(row: SearchState) -> Iterable[Printable]:
+def _format_search_details(row: SearchState) -> Iterable[Printable]:
     failed = f", {row.failures} failed" if row.failures else ""
     yield (
         f"{row.search_id} is {row.status}: generation {row.generation} of {row.generations}, "
@@ -171,31 +175,32 @@ def _detail_lines(row: SearchState) -> Iterable[Printable]:
 # Without this setting, click parses a negative value as an option.
 @app.command("report", context_settings={"ignore_unknown_options": True})
 def report(
-    call: CliCall,
+    call: CliContext,
     search: Name,
     generation: Annotated[int, Argument(help="The generation number.")],
     candidate: Annotated[int, Argument(help="The candidate's number within its generation.")],
-    value: Annotated[float, Argument(parser=number, help="The value measured for the candidate.")],
+    value: Annotated[float, Argument(parser=parse_numeric_argument, help="The value measured for the candidate.")],
 ) -> None:
     """Report the value of an externally evaluated candidate."""
     request = SearchReport(search_id=search, generation=generation, individual_idx=candidate, fitness=value)
     call.emit(
-        call.client.search_report(request), outcome_line(f"candidate {candidate} of {search} has the value {value:g}")
+        call.client.search_report(request),
+        outcome_renderer(f"candidate {candidate} of {search} has the value {value:g}"),
     )
 
 
 @app.command("cancel")
-def cancel(call: CliCall, search: Name, reason: Reason = "") -> None:
+def cancel(call: CliContext, search: Name, reason: Reason = "") -> None:
     """Cancel a search and its evaluations.
 
     The best parameters found so far are kept.
     """
-    call.emit(call.client.search_cancel(search, reason), outcome_line(f"{search} is cancelled"))
+    call.emit(call.client.search_cancel(search, reason), outcome_renderer(f"{search} is cancelled"))
 
 
 @app.command("apply")
 def apply(
-    call: CliCall,
+    call: CliContext,
     search: Name,
     setting: Annotated[str, Argument(help="The setting, such as template/NAME or config/KEY.")],
     path: Annotated[
@@ -204,4 +209,4 @@ def apply(
 ) -> None:
     """Write a search's best parameters to a setting."""
     outcome = call.client.search_apply(search, setting, path)
-    call.emit(outcome, outcome_line(f"applied the best parameters of {search} to {setting}"))
+    call.emit(outcome, outcome_renderer(f"applied the best parameters of {search} to {setting}"))

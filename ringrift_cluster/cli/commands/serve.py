@@ -12,7 +12,7 @@ from pydantic import SecretStr
 
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
-from ringrift_cluster.config.derived_config import node_config
+from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Network, Role, Settings
 
@@ -41,13 +41,13 @@ def serve(config: Path | None, **settings: Any) -> None:
     from ringrift_cluster.node.process import serve as run_node
 
     try:
-        configuration = node_config(settings, config)
+        configuration = load_node_config(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
     raise Exit(run_node(configuration))
 
 
-def _options() -> Iterator[inspect.Parameter]:
+def _node_setting_options() -> Iterator[inspect.Parameter]:
     """Yield an option for each node setting except secrets, because command lines are visible to all local users."""
     for name, field in Settings.model_fields.items():
         # Treat both `Path | None` and `Annotated[Path, ...] | None` as a path.
@@ -73,7 +73,7 @@ def _options() -> Iterator[inspect.Parameter]:
 
 
 # The options of a command are read from its signature.
-serve.__signature__ = inspect.Signature([*_options()])  # type: ignore[attr-defined]
+serve.__signature__ = inspect.Signature([*_node_setting_options()])  # type: ignore[attr-defined]
 
 
 def demo(

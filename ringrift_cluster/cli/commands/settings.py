@@ -10,11 +10,11 @@ import msgspec
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.checks import settled_feature_level
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail, name_and_value, read_text
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, name_and_value, read_text_argument
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
-from ringrift_cluster.compat.cli_names import standard_setting, stored_setting
+from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
@@ -36,32 +36,32 @@ By = Annotated[str, Option(envvar=["SUDO_USER", "USER"], help="Name to record as
 
 
 @app.command("list")
-def listing(call: CliCall) -> None:
+def listing(call: CliContext) -> None:
     """List all cluster settings."""
-    cells = {"setting": lambda row: standard_setting(row.name), "value": lambda row: bytes(row.value).decode()}
+    cells = {"setting": lambda row: setting_display_name(row.name), "value": lambda row: bytes(row.value).decode()}
     call.emit_list(call.client.settings(), "setting version by value", cells)
 
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str | None, Argument(help="The setting name. Default: all settings.", names="setting")] = None,
 ) -> None:
     """Show a cluster setting."""
     if name is None:
         listing(call)
     else:
-        call.emit(call.client.setting(stored_setting(name)), _setting_text)
+        call.emit(call.client.setting(setting_storage_key(name)), _setting_text)
 
 
 def _setting_text(value: SettingView) -> Iterable[Printable]:
-    yield f"# {standard_setting(value.name)}, version {value.version}{f' by {value.by}' if value.by else ''}"
+    yield f"# {setting_display_name(value.name)}, version {value.version}{f' by {value.by}' if value.by else ''}"
     yield msgspec.json.format(bytes(value.value).decode(), indent=2)
 
 
 @app.command("set")
 def set_(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[
         str,
         Argument(
@@ -79,32 +79,32 @@ def set_(
 
     Omitted fields are reset to their defaults.
     """
-    text = read_text(value)
+    text = read_text_argument(value)
     if text.startswith("# "):
         text = text.partition("\n")[2]  # Skip the heading that `settings show` prints.
     try:
         text_files.parse_json(text)
         encoded = msgspec.Raw(msgspec.json.encode(msgspec.json.decode(text)))
-    except (text_files.BadText, *UNDECODABLE) as error:
+    except (text_files.InvalidTextError, *UNDECODABLE) as error:
         raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
-    outcome = call.client.change_setting(stored_setting(name), encoded, expected_version=expected_version, by=by)
-    call.emit(outcome, outcome_line(f"{name} is set"))
+    outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
+    call.emit(outcome, outcome_renderer(f"{name} is set"))
 
 
 @app.command("change")
 def change(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str, Argument(help="A setting, such as timing or config/hex8_2p.", names="setting")],
     fields: Annotated[list[str], Argument(help="FIELD=VALUE, such as weight=20 or enabled=false.")],
     by: By = "cli",
 ) -> None:
     """Change individual fields of a cluster setting."""
-    current = call.client.setting(stored_setting(name), View(consistency=Consistency.LINEARIZABLE))
+    current = call.client.setting(setting_storage_key(name), View(consistency=Consistency.LINEARIZABLE))
     value = msgspec.json.decode(bytes(current.value))
     for text in fields:
         path, new_value = name_and_value(text, "the field")
         template_name = setting_fields.template_for_new_parameter(path, value)
-        template = _template(call.client, template_name) if template_name else None
+        template = _read_job_template(call.client, template_name) if template_name else None
         if template is not None and (problem := setting_fields.unused_parameter_error(path, template_name, template)):
             raise fail(f"{problem}. If the program reads spec.json directly, use `settings set`.", EXIT_USAGE)
         try:
@@ -112,12 +112,12 @@ def change(
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
-    call.emit(outcome, outcome_line(f"changed {name}: {', '.join(fields)}"))
+    call.emit(outcome, outcome_renderer(f"changed {name}: {', '.join(fields)}"))
 
 
 @app.command("remove")
 def remove(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str, Argument(help="The setting name, in the form controller/NAME.", names="setting")],
     by: By = "cli",
 ) -> None:
@@ -125,10 +125,10 @@ def remove(
 
     The controller then runs with its defaults.
     """
-    call.emit(call.client.remove_setting(stored_setting(name), by=by), outcome_line(f"{name} is removed"))
+    call.emit(call.client.remove_setting(setting_storage_key(name), by=by), outcome_renderer(f"{name} is removed"))
 
 
-def _template(client: Client, name: str) -> Template | None:
+def _read_job_template(client: Client, name: str) -> Template | None:
     """Return a job template, or None if it is missing or invalid. The cluster reports such errors itself."""
     try:
         template = settings_codec.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
@@ -138,7 +138,7 @@ def _template(client: Client, name: str) -> Template | None:
     return template
 
 
-class Seeded(msgspec.Struct, frozen=True):
+class ProfileSeedResult(msgspec.Struct, frozen=True):
     """Which settings of a profile were created, and which existed already."""
 
     profile: str
@@ -148,7 +148,7 @@ class Seeded(msgspec.Struct, frozen=True):
 
 @app.command("seed")
 def seed(
-    call: CliCall,
+    call: CliContext,
     profile: Annotated[
         settings_profiles.Profile, Argument(help="Use fleet for GPU machines, or demo for two CPU cores.")
     ],
@@ -168,10 +168,10 @@ def seed(
             existing_names.append(name)
         else:
             created_names.append(name)
-    call.emit(Seeded(str(profile), created_names, existing_names), _seeded_lines)
+    call.emit(ProfileSeedResult(str(profile), created_names, existing_names), _format_seed_result)
 
 
-def _seeded_lines(value: Seeded) -> Iterable[Printable]:
+def _format_seed_result(value: ProfileSeedResult) -> Iterable[Printable]:
     yield f"settings created from profile {value.profile}: {len(value.made)}" + (
         f"; existing settings left unchanged: {len(value.kept)}" if value.kept else ""
     )

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Limit, Params, Reason, name_and_value
-from ringrift_cluster.cli.render.format import many
+from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, name_and_value
+from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,
@@ -22,7 +22,7 @@ app = Group(help="Run tournaments on hosts that have only an SSH server.")
 
 @app.command("start")
 def run(
-    call: CliCall,
+    call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID. Repeating the same tournament has no effect.")],
     board: Annotated[str, Option(help="The board, such as square8.")],
     tiers: Annotated[str, Option(help="Participants: a range of tiers such as D1-D6, or comma-separated names.")],
@@ -53,13 +53,16 @@ def run(
         params=dict(name_and_value(text, "--param") for text in param or ()),
         dry_run=dry_run,
     )
-    call.emit(call.client.ssh_tournament_run(request), _started_lines)
+    call.emit(call.client.ssh_tournament_run(request), _format_tournament_started)
 
 
-def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
+def _format_tournament_started(value: SshTournamentStarted) -> Iterable[Printable]:
     games = sum(item.games for item in value.items)
-    items = many(len(value.items), "item")
-    yield f"{value.run_id} {value.status}: {many(value.matchups, 'pair')}, {many(games, 'game')} in {items}"
+    items = format_count(len(value.items), "item")
+    yield (
+        f"{value.run_id} {value.status}: {format_count(value.matchups, 'pair')}, "
+        f"{format_count(games, 'game')} in {items}"
+    )
     yield f"hosts: {', '.join(value.hosts)}"
     if value.status == "planned":
         yield Table.of(value.items, "item=work_id a b games")
@@ -67,24 +70,24 @@ def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID. If omitted, all are listed.", ids="ssh-tournament")] = "",
 ) -> None:
     """Show a tournament's standings and work items."""
     if run_id:
-        call.emit(call.client.ssh_tournament_status(run_id), _tournament_lines)
+        call.emit(call.client.ssh_tournament_status(run_id), _format_tournament_details)
     else:
         listing(call)
 
 
 @app.command("list")
-def listing(call: CliCall, limit: Limit = 100) -> None:
+def listing(call: CliContext, limit: Limit = 100) -> None:
     """List SSH tournaments, newest first."""
     runs = call.client.ssh_tournaments(SshTournamentQuery(limit=limit))
     call.emit_list(runs, "run=run_id status items_done items_total")
 
 
-def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
+def _format_tournament_details(value: SshTournament) -> Iterable[Printable]:
     yield (
         f"{value.run_id} is {value.status}: {value.items_done} of {value.items_total} items, "
         f"{value.games_done} of {value.games_total} games"
@@ -97,7 +100,7 @@ def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
 
 @app.command("cancel")
 def cancel(
-    call: CliCall,
+    call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="ssh-tournament")],
     reason: Reason = "",
 ) -> None:
@@ -105,9 +108,9 @@ def cancel(
 
     Running games are stopped. Recorded results are kept.
     """
-    call.emit(call.client.ssh_tournament_cancel(run_id, reason), _cancelled_lines)
+    call.emit(call.client.ssh_tournament_cancel(run_id, reason), _format_tournament_cancelled)
 
 
-def _cancelled_lines(value: SshTournamentCancelled) -> Iterable[Printable]:
-    summary = f"{many(value.cancelled, 'item')} cancelled, {value.stopping} still stopping on a host"
+def _format_tournament_cancelled(value: SshTournamentCancelled) -> Iterable[Printable]:
+    summary = f"{format_count(value.cancelled, 'item')} cancelled, {value.stopping} still stopping on a host"
     yield f"{value.run_id} is {value.status}: {summary}"

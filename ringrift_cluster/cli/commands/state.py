@@ -9,13 +9,13 @@ from typing import Annotated, Any
 import msgspec
 
 from ringrift_cluster.cli.core.command import Group, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, describe_file_error, fail
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, describe_file_error, fail
 from ringrift_cluster.cli.render.output import emit_json
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.operations.cluster import Dump
 from ringrift_cluster.raft.errors import RaftError
 from statemachine.machine import StateMachine
-from statemachine.queries import dump as rows_of
+from statemachine.queries import dump_tables as rows_of
 from statemachine.schema import TABLES
 
 state_app = Group(help="Inspect the replicated cluster state.")
@@ -23,7 +23,7 @@ state_app = Group(help="Inspect the replicated cluster state.")
 
 @state_app.command("dump")
 def dump(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str, Option("--table", help=f"Print only this table, one row per line: {', '.join(TABLES)}.")] = "",
     data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of querying a node.")] = None,
     index: Annotated[
@@ -39,26 +39,26 @@ def dump(
     if index is not None and data_dir is None:
         raise fail("--index requires --data-dir.", EXIT_USAGE)
     if data_dir is not None:
-        state_dump = offline(data_dir, index, name)
+        state_dump = read_state_from_disk(data_dir, index, name)
     else:
         with call.connect() as client:
             state_dump = client.dump(name)
     if call.as_json or name:
-        call.emit(state_dump, lambda value: _row_lines(value, name))
+        call.emit(state_dump, lambda value: _format_table_rows(value, name))
     else:
         emit_json(state_dump, indent=2)
 
 
-def offline(data_dir: Path, index: int | None, name: str) -> Dump:
+def read_state_from_disk(data_dir: Path, index: int | None, name: str) -> Dump:
     """Read the state from a voter's journal and snapshots, or from a follower's snapshot."""
-    from ringrift_cluster.raft.recovery import read_metadata, read_offline
+    from ringrift_cluster.raft.recovery import read_metadata, read_state_offline
     from ringrift_cluster.raft.snapshot_store import load_snapshot
     from statemachine.snapshot_format import SnapshotDamaged
 
     snapshot = data_dir / "feed" / "follower.snap"
     try:
         if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
-            machine = read_offline(data_dir, index)
+            machine = read_state_offline(data_dir, index)
             metadata = read_metadata(data_dir)
             return _build_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
         header, machine = load_snapshot(snapshot)
@@ -76,7 +76,7 @@ def _build_dump(machine: StateMachine, cluster_id: str, node_id: str, name: str)
     return Dump(cluster_id, node_id, machine.index, machine.term, machine.chain.hex(), tables)
 
 
-def _row_lines(value: Dump, name: str) -> Iterable[Printable]:
+def _format_table_rows(value: Dump, name: str) -> Iterable[Printable]:
     yield f"index {value.index}  term {value.term}  digest {value.digest}"
     rows = value.tables.get(name, {})
     flat = [dict(_flatten_row("", row)) for row in rows.values()]

@@ -8,9 +8,9 @@ from typing import Annotated
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
-from ringrift_cluster.cli.render.format import many, pairs, span
+from ringrift_cluster.cli.render.format import format_count, format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.peers import PeerFilter
 from ringrift_cluster.protocol.status import Status
@@ -26,7 +26,7 @@ MAX_LISTED_UNREACHABLE = 5
 
 
 def status(
-    call: CliCall,
+    call: CliContext,
     check: Annotated[bool, Option("--check", help="Exit with code 1 if any problem needs attention.")] = False,
 ) -> None:
     """Show cluster health, problems and activity.
@@ -38,25 +38,31 @@ def status(
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
             unreachable = [peer for peer in peers if not peer.left]
-        call.emit(cluster_status, lambda _: status_lines(cluster_status, unreachable))
+        call.emit(cluster_status, lambda _: format_cluster_status(cluster_status, unreachable))
     if check and list_problems(cluster_status, unreachable):
         raise Exit(EXIT_ATTENTION)
 
 
-def status_lines(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
+def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
     """Yield a one-line summary and then the details. `silent` lists the nodes that are unexpectedly unreachable."""
     problems = list_problems(value, silent)
-    summary = f"{many(len(problems), 'problem needs', 'problems need')} attention" if problems else "all is well"
+    summary = (
+        f"{format_count(len(problems), 'problem needs', 'problems need')} attention" if problems else "all is well"
+    )
     yield summary if value.leader_id else "the cluster appears to be stalled: this node knows of no leader"
     queue = value.work_queue.by_status
     yield f"node {value.node_id} ({value.role}) of cluster {value.cluster_id or '?'}, release {value.version}"
     leader = f"{value.leader_id} at {value.leader_address or '?'}" if value.leader_id else "unknown"
     yield f"leader {leader}, term {value.term}; voters reachable {len(value.voters_heard)} of {len(value.voters)}"
     behind = f", {value.lag} behind" if value.lag else ""
-    contact = f"last contact {span(value.contact_age_ms)} ago" if value.contact_age_ms < NEVER_MS else "no contact yet"
+    contact = (
+        f"last contact {format_duration(value.contact_age_ms)} ago"
+        if value.contact_age_ms < NEVER_MS
+        else "no contact yet"
+    )
     yield f"applied {value.applied}{behind}, {contact}, digest {value.digest[:16]}"
-    yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {pairs(value.jobs) or 'none'}"
-    yield f"work {pairs(queue) or 'none'}"
+    yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {format_key_values(value.jobs) or 'none'}"
+    yield f"work {format_key_values(queue) or 'none'}"
     for problem in problems:
         yield f"! {problem}"
     if value.totals:
@@ -81,10 +87,12 @@ def list_problems(value: Status, silent: Sequence[Peer]) -> list[str]:
 
 def _unreachable_node_problems(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
     for peer in silent[:MAX_LISTED_UNREACHABLE]:
-        since = span(value.clock_ms - peer.heard_at_ms)
+        since = format_duration(value.clock_ms - peer.heard_at_ms)
         yield f"{peer.peer} has been unreachable for {since}; see `ringrift-node why {peer.peer}`"
     if len(silent) > MAX_LISTED_UNREACHABLE:
-        yield f"{many(len(silent) - MAX_LISTED_UNREACHABLE, 'more node')} unreachable; see `ringrift-node nodes`"
+        yield (
+            f"{format_count(len(silent) - MAX_LISTED_UNREACHABLE, 'more node')} unreachable; see `ringrift-node nodes`"
+        )
 
 
 def _cluster_problems(value: Status) -> Iterator[str]:

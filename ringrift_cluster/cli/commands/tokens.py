@@ -13,9 +13,9 @@ from click.exceptions import Exit
 
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, Reason, fail
-from ringrift_cluster.cli.render.format import span
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
+from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
@@ -29,7 +29,7 @@ app = Group(help="Manage API tokens. Requires an admin token or the root token."
 
 @app.command("add")
 def create(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str, Argument(help="The token name, which appears in lists and in the event log.")],
     scope: Annotated[
         Scope,
@@ -50,15 +50,16 @@ def create(
     """Create a token and show its secret once."""
     request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
     if out is None:
-        call.emit(call.client.token_create(request), _created_lines)
+        call.emit(call.client.token_create(request), _format_token_with_secret)
         return
-    created = create_into(call.client, request, out)
+    created = create_token_file(call.client, request, out)
     call.emit(
-        msgspec.structs.replace(created, secret=""), lambda value: [*_created_line(value), f"secret written to {out}"]
+        msgspec.structs.replace(created, secret=""),
+        lambda value: [*_format_token_created(value), f"secret written to {out}"],
     )
 
 
-def create_into(client: Client, request: NewToken, out: Path) -> Made:
+def create_token_file(client: Client, request: NewToken, out: Path) -> Made:
     """Create a token and write its secret to a new file. Exit with an error if the file cannot be written."""
     path = out.expanduser()
     try:
@@ -85,18 +86,18 @@ def _file_creation_error(out: Path, error: OSError) -> Exit:
     return fail(f"cannot create {out} ({diagnose_error(out, error)}); pass a new file name to --out.", EXIT_USAGE)
 
 
-def _created_line(value: Made) -> Iterable[str]:
+def _format_token_created(value: Made) -> Iterable[str]:
     yield f"created token {value.name} with scope {value.scope} (entry {value.index})"
 
 
-def _created_lines(value: Made) -> Iterable[Printable]:
-    yield from _created_line(value)
+def _format_token_with_secret(value: Made) -> Iterable[Printable]:
+    yield from _format_token_created(value)
     yield "secret (shown only once):"
     yield value.secret
 
 
 @app.command("list")
-def listing(call: CliCall) -> None:
+def listing(call: CliContext) -> None:
     """List API tokens.
 
     Expired and revoked tokens remain in the list for a week.
@@ -104,7 +105,7 @@ def listing(call: CliCall) -> None:
     response = call.client.tokens()
 
     def left(row: TokenView) -> str:
-        return span(row.expires_at_ms - response.clock_ms) if row.expires_at_ms else "never"
+        return format_duration(row.expires_at_ms - response.clock_ms) if row.expires_at_ms else "never"
 
     cells: Cells = {
         "expires_in": lambda row: "-" if row.ended else left(row),
@@ -115,25 +116,25 @@ def listing(call: CliCall) -> None:
 
 
 @app.command("own")
-def own(call: CliCall) -> None:
+def own(call: CliContext) -> None:
     """Show the permissions of the current token."""
-    call.emit(call.client.token_own(), _own_lines)
+    call.emit(call.client.token_own(), _format_caller_permissions)
 
 
-def _own_lines(value: OwnToken) -> Iterable[Printable]:
+def _format_caller_permissions(value: OwnToken) -> Iterable[Printable]:
     name = f"token {value.name}" if value.name else "no token is required, so every request"
     yield f"{name} is authorized for {', '.join(value.grants)}"
 
 
 @app.command("revoke")
 def revoke(
-    call: CliCall,
+    call: CliContext,
     name: Annotated[str, Argument(help="The token name. A node's token is named node:ID.")],
     reason: Reason = "",
 ) -> None:
     """Revoke a token immediately."""
     outcome = call.client.token_revoke(name, reason)
-    call.emit(outcome, outcome_line(f"token {name} is revoked"))
+    call.emit(outcome, outcome_renderer(f"token {name} is revoked"))
     if call.as_json:
         return
     rows = {row.name: row for row in call.client.tokens().tokens}

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Config, Limit, OfConfig, Reason
-from ringrift_cluster.cli.render.brackets import draw
-from ringrift_cluster.cli.render.format import short
-from ringrift_cluster.cli.render.output import outcome_line, start_lines
+from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.render.brackets import draw_bracket
+from ringrift_cluster.cli.render.format import shorten_digest
+from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
@@ -24,7 +24,7 @@ BRACKET_HEADINGS = {"": "", "upper": "\nUpper bracket", "lower": "\nLower bracke
 
 @app.command("start")
 def start(
-    call: CliCall,
+    call: CliContext,
     config: Config,
     players: Annotated[
         list[str],
@@ -56,28 +56,28 @@ def start(
         rounds=rounds,
         description=description,
     )
-    call.emit(call.client.tournament_start(request), _started_lines)
+    call.emit(call.client.tournament_start(request), _format_tournament_started)
 
 
-def _started_lines(value: TournamentStarted) -> Iterable[Printable]:
+def _format_tournament_started(value: TournamentStarted) -> Iterable[Printable]:
     details = f": {value.format} of {len(value.players)} players"
-    yield from start_lines(value.tournament_id, value.status, details, f"tournament show {value.tournament_id}")
+    yield from format_start_result(value.tournament_id, value.status, details, f"tournament show {value.tournament_id}")
 
 
 @app.command("show")
 def show(
-    call: CliCall,
+    call: CliContext,
     tournament_id: Annotated[
         str, Argument(help="The tournament ID. Default: the newest tournament.", ids="tournament")
     ] = "",
 ) -> None:
     """Show a tournament's standings and matches."""
-    call.emit(call.client.tournament(tournament_id), _tournament_lines)
+    call.emit(call.client.tournament(tournament_id), _format_tournament_details)
 
 
-def _tournament_lines(value: Tournament) -> Iterable[Printable]:
+def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
     def name(player: str) -> str:
-        return short(value.names.get(player, player))
+        return shorten_digest(value.names.get(player, player))
 
     result = f", {name(value.winner)} won" if value.winner else f": {value.reason}" if value.reason else ""
     progress = f"{value.matches_done} of {sum('' not in (row.a, row.b) for row in value.matches)} matches finished"
@@ -95,7 +95,7 @@ def _tournament_lines(value: Tournament) -> Iterable[Printable]:
         },
     )
     for part, title in BRACKET_HEADINGS.items() if "elimination" in value.format else ():
-        if lines := draw(value.matches, part, name):
+        if lines := draw_bracket(value.matches, part, name):
             yield "\n".join([title, *lines])
     if "elimination" not in value.format:
         listed_matches = [
@@ -106,11 +106,14 @@ def _tournament_lines(value: Tournament) -> Iterable[Printable]:
         yield ""
         yield Table(
             ["match", "players", "result", "note"],
-            ([match_view.match, *_match(match_view, name), match_view.note] for match_view in listed_matches),
+            (
+                [match_view.match, *_match_table_cells(match_view, name), match_view.note]
+                for match_view in listed_matches
+            ),
         )
 
 
-def _match(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
+def _match_table_cells(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
     """Return the `players` and `result` cells of a match."""
     if not match_view.b:
         return f"{name(match_view.a or '')} has no opponent", ""
@@ -123,7 +126,7 @@ def _match(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]
 
 @app.command("list")
 def listing(
-    call: CliCall,
+    call: CliContext,
     config: OfConfig = "",
     status: Annotated[str, Option(help="running, completed, cancelled or abandoned.")] = "",
     limit: Limit = 50,
@@ -136,7 +139,7 @@ def listing(
 
 @app.command("cancel")
 def cancel(
-    call: CliCall,
+    call: CliContext,
     tournament_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="tournament")],
     reason: Reason = "",
 ) -> None:
@@ -144,4 +147,4 @@ def cancel(
 
     Games that were already recorded still count toward the ratings.
     """
-    call.emit(call.client.tournament_cancel(tournament_id, reason), outcome_line(f"{tournament_id} is cancelled"))
+    call.emit(call.client.tournament_cancel(tournament_id, reason), outcome_renderer(f"{tournament_id} is cancelled"))

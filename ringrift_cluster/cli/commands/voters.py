@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
-    CliCall,
+    CliContext,
 )
-from ringrift_cluster.cli.render.format import span
+from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.voters import VoterList, VotersChanged
 
@@ -29,19 +29,21 @@ Request = Annotated[
 
 
 @voters_app.command("list")
-def list_(call: CliCall) -> None:
+def list_(call: CliContext) -> None:
     """List the voters and their replication progress."""
-    call.emit(call.client.voters(), voter_lines)
+    call.emit(call.client.voters(), format_voter_list)
 
 
-def voter_lines(value: VoterList) -> Iterable[Printable]:
+def format_voter_list(value: VoterList) -> Iterable[Printable]:
     yield Table.of(
         value.voters,
         "voter=node_id role state match lag answered raft http log note=detail",
         {
             "match": lambda row: row.match or "-",
             "answered": lambda row: (
-                f"{span(row.silent_ms)} ago" if row.silent_ms or row.state not in STATES_WITHOUT_RESPONSE_TIME else "-"
+                f"{format_duration(row.silent_ms)} ago"
+                if row.silent_ms or row.state not in STATES_WITHOUT_RESPONSE_TIME
+                else "-"
             ),
             "raft": lambda row: row.raft_address or "-",
             "http": lambda row: row.address or "-",
@@ -55,7 +57,7 @@ def voter_lines(value: VoterList) -> Iterable[Printable]:
 
 @voters_app.command()
 def add(
-    call: CliCall,
+    call: CliContext,
     node_id: Annotated[str, Argument(help="A running follower that has caught up and is reachable on its Raft port.")],
     request_id: Request = "",
 ) -> None:
@@ -63,13 +65,13 @@ def add(
 
     The follower must have caught up with the Raft log. If the node is already a voter, its new address is recorded.
     """
-    call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
+    call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _format_voter_change)
     call.save_voter_addresses(call.client)
 
 
 @voters_app.command()
 def remove(
-    call: CliCall,
+    call: CliContext,
     node_id: Annotated[str, Argument(help="The voter to remove. A leader first transfers its leadership.")],
     request_id: Request = "",
 ) -> None:
@@ -77,11 +79,11 @@ def remove(
 
     The node's Raft log is moved aside, not deleted.
     """
-    call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
+    call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _format_voter_change)
     call.save_voter_addresses(call.client)
 
 
-def _change_lines(value: VotersChanged) -> Iterable[Printable]:
+def _format_voter_change(value: VotersChanged) -> Iterable[Printable]:
     yield f"voters as of entry {value.index}: {', '.join(value.voters)}"
     if value.warning:
         yield f"! {value.warning}"

@@ -7,16 +7,18 @@ from itertools import chain
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, CliCall, fail, nearest_names
-from ringrift_cluster.cli.core.id_prefixes import expand
-from ringrift_cluster.cli.render.format import size
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, CliContext, fail, similar_names_hint
+from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
+from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
 from statemachine.query_results import Why
 from statemachine.schema.peers import Peer, PeerStatus
 
 
-def why(call: CliCall, name: Annotated[str, Argument(help="A node ID or a work item ID.", names="node item")]) -> None:
+def why(
+    call: CliContext, name: Annotated[str, Argument(help="A node ID or a work item ID.", names="node item")]
+) -> None:
     """Explain why a node is idle or a work item is waiting.
 
     The output also describes what has to happen for that to change.
@@ -24,24 +26,26 @@ def why(call: CliCall, name: Annotated[str, Argument(help="A node ID or a work i
     try:
         view = call.client.peer(name)
     except NotFound:
-        call.emit(_explain_item(call.client, name), explanation_lines)
+        call.emit(_explain_item(call.client, name), format_explanation)
         return
     if view.why is None:
         raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
-    call.emit(view.why, lambda explanation: chain(explanation_lines(explanation), _gpus(call, view.peer)))
+    call.emit(
+        view.why, lambda explanation: chain(format_explanation(explanation), _format_gpu_memory_usage(call, view.peer))
+    )
 
 
 def _explain_item(client: Client, name: str) -> Why:
     try:
         return client.why(name)
     except NotFound as error:
-        if (work_id := expand(client, "item", name)) != name:
+        if (work_id := expand_id_prefix(client, "item", name)) != name:
             return client.why(work_id)
-        suggestions = nearest_names(client, name, "node", "item")
+        suggestions = similar_names_hint(client, name, "node", "item")
         raise fail(f"unknown node or work item {name!r}{suggestions}.", EXIT_NOT_FOUND) from error
 
 
-def _gpus(call: CliCall, peer: Peer) -> Iterable[Printable]:
+def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable]:
     """Yield the memory usage of each GPU of a node, or nothing if the usage is unavailable."""
     if not peer.facts.gpus or peer.status is not PeerStatus.ALIVE:
         return
@@ -52,13 +56,13 @@ def _gpus(call: CliCall, peer: Peer) -> Iterable[Printable]:
         except ClientError:
             return  # The node is unreachable or runs an older release.
     for number, gpu in enumerate(gpus):
-        parts = [f"{job} {size(usage)}" for job, usage in gpu.jobs.items()]
-        parts += [f"other processes {size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
-        usage = f"{size(gpu.used_bytes)} of {size(gpu.memory_bytes)} used"
+        parts = [f"{job} {format_byte_size(usage)}" for job, usage in gpu.jobs.items()]
+        parts += [f"other processes {format_byte_size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
+        usage = f"{format_byte_size(gpu.used_bytes)} of {format_byte_size(gpu.memory_bytes)} used"
         yield f"  GPU {number} {gpu.name}: {usage}{': ' if parts else ''}{', '.join(parts)}"
 
 
-def explanation_lines(value: Why) -> Iterable[Printable]:
+def format_explanation(value: Why) -> Iterable[Printable]:
     """Yield the summary, followed by each reason that the summary does not already mention."""
     yield value.sentence
     for reason in value.reasons:

@@ -12,13 +12,13 @@ from click.exceptions import Exit
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.commands.jobs import jobs_table
-from ringrift_cluster.cli.commands.why import explanation_lines
+from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     Item,
     Limit,
     OfConfig,
@@ -26,16 +26,16 @@ from ringrift_cluster.cli.core.context import (
     Reason,
     fail,
     name_and_value,
-    read_text,
+    read_text_argument,
     warn_unknown_filter,
 )
-from ringrift_cluster.cli.render.format import ago, one_line, pairs, short
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
-from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.protocol.decoding import decode_values, describe_error
+from ringrift_cluster.protocol.decoding import convert_string_values, describe_error
 from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems, NewWork, WorkFilter, WorkView
 from statemachine.types import HEX, Needs
 
@@ -44,7 +44,7 @@ app = Group(help="Add, inspect, cancel and retry work items.")
 
 @app.command("add")
 def add(
-    call: CliCall,
+    call: CliContext,
     work_type: Annotated[str | None, Argument(help="selfplay, training, evaluation, or a custom work type.")] = None,
     config: Annotated[str, Option(help="Game config, such as hex8_2p.", names="config")] = "",
     template: Annotated[
@@ -84,20 +84,22 @@ def add(
             config=config,
             template=template,
             params=dict(name_and_value(text, "--param") for text in param or ()),
-            needs=_parse_needs(needs),
+            needs=_parse_resource_needs(needs),
             depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
             priority=priority,
         )
-        items = [base_item] if count == 1 else [_numbered(base_item, number) for number in range(1, count + 1)]
+        items = (
+            [base_item] if count == 1 else [_item_with_numbered_id(base_item, number) for number in range(1, count + 1)]
+        )
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
         inputs = tuple(_parse_input(text, config, call.client) for text in input_)
         items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
     if len(items) == 1:
-        call.emit(call.client.work_add(items[0]), _added_line)
+        call.emit(call.client.work_add(items[0]), _format_added_item)
         return
     response = call.client.work_add_many(items)
-    call.emit(response, _added_lines)
+    call.emit(response, _format_added_batch)
     if response.rejected:
         raise Exit(EXIT_REFUSED)
 
@@ -112,7 +114,7 @@ def parse_size(text: str) -> int:
     return round(float(number) * base ** (" kmgt".index(unit) if unit else 0))
 
 
-def _parse_needs(text: str) -> Needs | None:
+def _parse_resource_needs(text: str) -> Needs | None:
     """Parse a `--needs` value such as `gpus=1,labels=fast,labels=nvlink`."""
     if not text:
         return None
@@ -151,13 +153,17 @@ def _parse_input(text: str, config: str, client: Client) -> NewInput:
 def _read_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
-        values = _normalize_json(text_files.parse_json_lines(read_text(file)))
+        values = _normalize_json(text_files.parse_json_lines(read_text_argument(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
-            return decode_values(values, list[NewWork])
+            return convert_string_values(values, list[NewWork])
         document = values[0]
         if isinstance(document, list):
-            return decode_values(document, list[NewWork])
-        return decode_values(document, NewItems).items if "items" in document else [decode_values(document, NewWork)]
+            return convert_string_values(document, list[NewWork])
+        return (
+            convert_string_values(document, NewItems).items
+            if "items" in document
+            else [convert_string_values(document, NewWork)]
+        )
     except ValueError as error:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
 
@@ -171,17 +177,17 @@ def _normalize_json(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-def _numbered(item: NewWork, number: int) -> NewWork:
+def _item_with_numbered_id(item: NewWork, number: int) -> NewWork:
     return msgspec.structs.replace(item, work_id=f"{item.work_id}-{number}") if item.work_id else item
 
 
-def _added_line(value: Added) -> Iterable[Printable]:
+def _format_added_item(value: Added) -> Iterable[Printable]:
     yield f"{value.work_id} already exists" if value.repeat else f"{value.work_id} is queued"
     if value.note:
         yield value.note
 
 
-def _added_lines(value: AddedItems) -> Iterable[Printable]:
+def _format_added_batch(value: AddedItems) -> Iterable[Printable]:
     for row in value.results:
         yield f"{row.work_id}: {row.code}: {row.detail}" if row.code else row.work_id
     yield from dict.fromkeys(row.note for row in value.results if row.note)
@@ -190,7 +196,7 @@ def _added_lines(value: AddedItems) -> Iterable[Printable]:
 
 @app.command("list")
 def listing(
-    call: CliCall,
+    call: CliContext,
     status: Annotated[str, Option(help="pending, claimed, running, completed, failed, cancelled, expired.")] = "",
     work_type: Annotated[str, Option("--type", help="Show only this work type.")] = "",
     config: OfConfig = "",
@@ -219,7 +225,7 @@ def listing(
 
 
 @app.command("show")
-def show(call: CliCall, work_id: Item) -> None:
+def show(call: CliContext, work_id: Item) -> None:
     """Show a work item's status and result."""
     view = call.client.work(work_id)
     call.emit(view, lambda value: _item_details(value, call.client.raft_state().clock_ms))
@@ -227,8 +233,8 @@ def show(call: CliCall, work_id: Item) -> None:
 
 def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
     row = value.work
-    ended = f" {ago(row.finished_at_ms, clock_ms)}" if row.finished_at_ms else ""
-    first, *more = explanation_lines(value.why)
+    ended = f" {format_time_ago(row.finished_at_ms, clock_ms)}" if row.finished_at_ms else ""
+    first, *more = format_explanation(value.why)
     yield f"{row.spec.work}: {row.status}{ended}" + (f" - {first}" if first != f"it is {row.status}" else "")
     yield from more
     spec = row.spec
@@ -238,12 +244,12 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "template": spec.template,
         "priority": str(spec.priority),
         "attempts": f"{row.attempts} of {spec.max_attempts}",
-        "params": pairs(spec.params),
+        "params": format_key_values(spec.params),
         "depends on": " ".join(spec.depends_on),
         "failed on": " ".join(row.failed_on),
-        "reason": "" if row.reason in value.why.sentence else one_line(row.reason),
-        "counts": pairs(row.counts),
-        "metrics": pairs(row.metrics),
+        "reason": "" if row.reason in value.why.sentence else escape_to_one_line(row.reason),
+        "counts": format_key_values(row.counts),
+        "metrics": format_key_values(row.metrics),
         "reproduces": _reproduction_text(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(
@@ -266,7 +272,7 @@ def _reproduction_text(value: WorkView) -> str:
     """Describe which model a work item reproduces, and whether the result is identical."""
     if not (reproduction := value.work.reproduces):
         return ""
-    name = value.names.get(reproduction.model, short(reproduction.model))
+    name = value.names.get(reproduction.model, shorten_digest(reproduction.model))
     output_digests = [output.digest for output in (value.job.outputs if value.job else ()) if output.kind == "model"]
     if not output_digests:
         return name
@@ -278,12 +284,12 @@ def _reproduction_text(value: WorkView) -> str:
 
 
 @app.command("cancel")
-def cancel(call: CliCall, work_id: Item, reason: Reason = "") -> None:
+def cancel(call: CliContext, work_id: Item, reason: Reason = "") -> None:
     """Cancel a work item and stop its running job."""
-    call.emit(call.client.work_cancel(work_id, reason), outcome_line(f"{work_id} is cancelled"))
+    call.emit(call.client.work_cancel(work_id, reason), outcome_renderer(f"{work_id} is cancelled"))
 
 
 @app.command("retry")
-def retry(call: CliCall, work_id: Item, reason: Reason = "") -> None:
+def retry(call: CliContext, work_id: Item, reason: Reason = "") -> None:
     """Requeue a finished work item and reset its attempts."""
-    call.emit(call.client.work_retry(work_id, reason), outcome_line(f"{work_id} is pending again"))
+    call.emit(call.client.work_retry(work_id, reason), outcome_renderer(f"{work_id} is pending again"))

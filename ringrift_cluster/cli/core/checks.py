@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from time import sleep
 from typing import Annotated
 
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
@@ -33,7 +33,7 @@ def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bo
     except ClientError:
         return  # The token may be allowed to submit but not to read.
     for name in names:
-        if name not in known and (matches := similar(name, known, least=TYPO_SIMILARITY)):
+        if name not in known and (matches := find_similar_names(name, known, least=TYPO_SIMILARITY)):
             raise fail(
                 f"the game config {name!r} does not exist. Did you mean {' or '.join(matches)}? "
                 "Pass --force to use the name anyway.",

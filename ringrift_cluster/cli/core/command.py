@@ -17,7 +17,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin
 import click
 from click.core import ParameterSource
 
-from executors.text.suggestions import similar
+from executors.text.suggestions import find_similar_names
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -124,19 +124,21 @@ class Command(click.Command):
         return dict(inspect.signature(self._function, eval_str=True).parameters)
 
     @cached_property
-    def _shared(self) -> dict[str, type]:
+    def _dataclass_parameters(self) -> dict[str, type]:
         """The dataclass parameters of the function, by name."""
         kinds = {name: parameter.annotation for name, parameter in self._signature.items()}
         return {name: kind for name, kind in kinds.items() if isinstance(kind, type) and is_dataclass(kind)}
 
     @cached_property
     def params(self) -> list[click.Parameter]:  # type: ignore[override]
-        parameters = [parameter for name, parameter in self._signature.items() if name not in self._shared]
-        for kind in self._shared.values():
+        parameters = [
+            parameter for name, parameter in self._signature.items() if name not in self._dataclass_parameters
+        ]
+        for kind in self._dataclass_parameters.values():
             parameters += inspect.signature(kind, eval_str=True).parameters.values()
-        params = [_parameter(parameter) for parameter in parameters]
+        params = [_build_click_parameter(parameter) for parameter in parameters]
         params += self._other_config_form(params)
-        if self._watchable and self._shared:
+        if self._watchable and self._dataclass_parameters:
             help_text = "Refresh every 2 seconds until interrupted."
             params.append(click.Option(["--watch", "-w"], is_flag=True, help=help_text))
         return params
@@ -176,7 +178,7 @@ class Command(click.Command):
 
     def _run_once(self, **arguments: Any) -> None:
         with ExitStack() as contexts:
-            for name, kind in self._shared.items():
+            for name, kind in self._dataclass_parameters.items():
                 instance = kind(
                     **{field_name: arguments.pop(field_name) for field_name in inspect.signature(kind).parameters}
                 )
@@ -251,7 +253,7 @@ class Group(click.Group):
 
     def meant(self, word: str, ctx: click.Context) -> list[str]:
         """Return the commands whose names resemble the unknown command `word`."""
-        return similar(word, (name for name, command in self.commands.items() if not command.hidden))
+        return find_similar_names(word, (name for name, command in self.commands.items() if not command.hidden))
 
     def forms(self, ctx: click.Context) -> list[str]:
         """Return the name and arguments of each visible command."""
@@ -262,7 +264,7 @@ class Group(click.Group):
         ]
 
 
-def _parameter(parameter: inspect.Parameter) -> click.Parameter:
+def _build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
     kind, declaration = (
         get_args(parameter.annotation)
         if get_origin(parameter.annotation) is Annotated
@@ -287,12 +289,14 @@ def _parameter(parameter: inspect.Parameter) -> click.Parameter:
         click_options.setdefault("show_envvar", True)
         click_options["is_flag"] = kind is bool
     click_parameter: click.Parameter = declaration.made(
-        declaration.named(parameter.name, kind), type=declaration.parser or _type(kind, declaration), **click_options
+        declaration.named(parameter.name, kind),
+        type=declaration.parser or _click_parameter_type(kind, declaration),
+        **click_options,
     )
     return click_parameter
 
 
-def _type(kind: Any, declaration: Argument) -> Any:
+def _click_parameter_type(kind: Any, declaration: Argument) -> Any:
     if kind is Path:
         return click.Path(path_type=Path)
     if isinstance(kind, type) and issubclass(kind, Enum):

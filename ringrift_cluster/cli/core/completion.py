@@ -21,7 +21,7 @@ from click.shell_completion import (
     split_arg_string,
 )
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.resource_names import KINDS
 from ringrift_cluster.client import ClientError
 
@@ -35,13 +35,13 @@ SHELLS = ("bash", "zsh", "fish")
 ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
 
 
-def names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
+def matching_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
     """Return the resource names of the given kinds that start with `begin`.
 
     If no node responds quickly, return an empty list and print no error.
     """
-    call = CliCall(
-        **{entry.name: params[entry.name] for entry in fields(CliCall) if params.get(entry.name) is not None}
+    call = CliContext(
+        **{entry.name: params[entry.name] for entry in fields(CliContext) if params.get(entry.name) is not None}
     )
     with redirect_stderr(StringIO()):
         try:
@@ -56,7 +56,7 @@ def names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionIte
 
 
 @add_completion_class
-class Bash(BashComplete):
+class BashCompletion(BashComplete):
     """Bash completion that rejoins words split at `:` and `=`, because Bash replaces only the text after them."""
 
     _before = ""
@@ -80,7 +80,7 @@ class Bash(BashComplete):
 def complete_for_legacy_script(cli: click.Command, shell: str) -> bool:
     """Respond to a completion script installed by an earlier release, and return whether there are completions."""
     if shell == "bash":
-        bash = Bash(cli, {}, NAME, COMPLETE_VARIABLE)
+        bash = BashCompletion(cli, {}, NAME, COMPLETE_VARIABLE)
         items = bash.get_completions(*bash.get_completion_args())
         click.echo("\n".join(bash.format_completion(item).partition(",")[2] for item in items))
         return bool(items)
@@ -94,7 +94,7 @@ def complete_for_legacy_script(cli: click.Command, shell: str) -> bool:
     return bool(items)
 
 
-def _shell() -> str:
+def _detect_shell() -> str:
     """Return the shell that started this command, or the user's login shell."""
     import psutil  # Imported here to keep Tab completion fast.
 
@@ -108,18 +108,18 @@ def _shell() -> str:
     return shell
 
 
-def _script(shell: str) -> str:
+def _completion_script(shell: str) -> str:
     completion_class = get_completion_class(shell)
     assert completion_class is not None  # click supports every shell in SHELLS.
     return completion_class(click.Command(NAME), {}, NAME, COMPLETE_VARIABLE).source()
 
 
-def show() -> None:
+def print_completion_script() -> None:
     """Print the completion script for this user's shell."""
-    click.echo(_script(_shell()))
+    click.echo(_completion_script(_detect_shell()))
 
 
-def _files(shell: str) -> tuple[Path, Path | None]:
+def _script_and_startup_paths(shell: str) -> tuple[Path, Path | None]:
     """Return the path of a shell's completion script, and the startup file that must source it."""
     home = Path("~").expanduser()
     if shell == "bash":
@@ -132,20 +132,20 @@ def _files(shell: str) -> tuple[Path, Path | None]:
 
 def install() -> None:
     """Install completion for this user's shell."""
-    shell = _shell()
-    script, startup = _files(shell)
+    shell = _detect_shell()
+    script, startup = _script_and_startup_paths(shell)
     try:
         script.parent.mkdir(parents=True, exist_ok=True)
-        script.write_text(_script(shell))
+        script.write_text(_completion_script(shell))
         if startup is not None:
             quoted = "'" + str(script).replace("'", "'\\''") + "'"
-            _append_once(startup, ZSH_LINE.format(quoted) if shell == "zsh" else f"source {quoted}")
+            _append_line_if_missing(startup, ZSH_LINE.format(quoted) if shell == "zsh" else f"source {quoted}")
     except OSError as error:
         raise fail(f"cannot write {error.filename} ({error.strerror}).", EXIT_USAGE) from error
     click.echo(f"wrote {script}; Tab completion is available in new {shell} sessions")
 
 
-def _append_once(path: Path, line: str) -> None:
+def _append_line_if_missing(path: Path, line: str) -> None:
     """Append a line to a file of any encoding, unless the file already contains the line. Raises OSError."""
     content, encoded = path.read_bytes() if path.exists() else b"", os.fsencode(line)
     if encoded not in content:

@@ -19,7 +19,7 @@ import click
 from click.exceptions import Exit
 from msgspec import Struct
 
-from executors.text.suggestions import known_names, nearest
+from executors.text.suggestions import known_names_hint, similar_ids_hint
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
@@ -129,12 +129,12 @@ def name_and_value(text: str, option: str) -> tuple[str, str]:
     return name, value
 
 
-def number(text: str) -> float:
+def parse_numeric_argument(text: str) -> float:
     """Parse a numeric argument in any common notation."""
     from executors.text import numbers
 
     try:
-        return float(numbers.value(text))
+        return float(numbers.parse_finite_number(text))
     except ValueError as error:
         raise click.BadParameter(f"{text!r} {error}.") from error
 
@@ -162,7 +162,7 @@ def _describe_os_error(path: Path, error: OSError) -> str:
     return str(diagnose_error(path, error))
 
 
-def read_text(value: str) -> str:
+def read_text_argument(value: str) -> str:
     """Return inline text, the content of @FILE, or stdin for `-`. Exit with a usage error if reading fails.
 
     The @ is optional if the file name does not look like JSON.
@@ -174,11 +174,11 @@ def read_text(value: str) -> str:
     name = value[1:] if value.startswith("@") else "stdin" if value == "-" else "the text"
     try:
         if value == "-":
-            return text_files.decode(sys.stdin.buffer.read())
+            return text_files.decode_text(sys.stdin.buffer.read())
         if value.startswith("@"):
             return text_files.read(Path(name).expanduser())
-        return text_files.decode(os.fsencode(value))
-    except (OSError, text_files.BadText) as error:
+        return text_files.decode_text(os.fsencode(value))
+    except (OSError, text_files.InvalidTextError) as error:
         raise fail(f"cannot read {name} ({file_error(error)}).", EXIT_USAGE) from error
 
 
@@ -199,10 +199,10 @@ RETRY_S, CONTACT_S = 15.0, 2.0
 
 
 @dataclass(frozen=True)
-class CliCall:
+class CliContext:
     """The options of every command that connects to a node: the address, the token and the output format.
 
-    A command gets these options by declaring a `CliCall` parameter. The client is closed when the command returns.
+    A command gets these options by declaring a `CliContext` parameter. The client is closed when the command returns.
     """
 
     api: Api = DEFAULT_API
@@ -235,7 +235,7 @@ class CliCall:
         saved_cluster = own_cluster()
         return (
             saved_cluster
-            if saved_cluster and {*with_https(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
+            if saved_cluster and {*default_to_https(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
             else None
         )
 
@@ -248,7 +248,7 @@ class CliCall:
         return Path(ca_path).expanduser() if ca_path else None
 
     @property
-    def secret_file(self) -> Path | None:
+    def token_file_path(self) -> Path | None:
         """The token file, or None if the token was given directly or there is no token."""
         if self.token or self.token_file:
             return self.token_file
@@ -262,16 +262,16 @@ class CliCall:
     @contextmanager
     def connect(self, *, timeout_s: float = 10.0, retry_s: float | None = None) -> Iterator[Client]:
         """Yield an API client. Client errors terminate the command with an error message and an exit code."""
-        api, token, file, ca = self.api, self.token, self.secret_file, self.ca
+        api, token, file, ca = self.api, self.token, self.token_file_path, self.ca
         if file is not None:
             from executors.text import files as text_files
 
             try:
                 token = text_files.read(file.expanduser()).strip()
-            except (OSError, text_files.BadText) as error:
+            except (OSError, text_files.InvalidTextError) as error:
                 raise fail(f"cannot read the token file {file} ({file_error(error)}).", EXIT_USAGE) from error
         if ca is not None:
-            api = with_https(api)
+            api = default_to_https(api)
         try:
             retry_period_s = RETRY_S if retry_s is None else retry_s
             client = Client(
@@ -286,16 +286,16 @@ class CliCall:
             raise fail(f"{error}.", EXIT_USAGE) from error
         except ValueError as error:
             raise fail(f"invalid --api: {error}.", EXIT_USAGE) from error
-        except _tls_error() as error:
+        except _certificate_error_class() as error:
             raise fail(f"cannot use the cluster's CA certificate (RINGRIFT_TLS_CA): {error}.", EXIT_USAGE) from error
-        with client, _report_waiting(client.session):
+        with client, _report_slow_request(client.session):
             try:
                 yield client
             except UnicodeEncodeError as error:
                 raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
             except ClientError as error:
                 suggestions = _suggest_for_error(client, error) if isinstance(error, NotFound) else ""
-                raise fail(f"{error}{suggestions}{advice(error, api, ca)}", exit_code(error)) from error
+                raise fail(f"{error}{suggestions}{error_hint(error, api, ca)}", exit_code_for_error(error)) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
 
@@ -319,7 +319,7 @@ class CliCall:
             warn_unknown_config(self.client, config)
 
 
-def nearest_names(client: Client, name: str, *kinds: str) -> str:
+def similar_names_hint(client: Client, name: str, *kinds: str) -> str:
     """Return a suffix for a "not found" error that suggests similar names, or the commands that list all names."""
     from ringrift_cluster.cli.core import resource_names
 
@@ -328,14 +328,14 @@ def nearest_names(client: Client, name: str, *kinds: str) -> str:
     except ClientError:
         existing_names = []
     return (
-        nearest(name, existing_names)
+        similar_ids_hint(name, existing_names)
         or f"; see {' and '.join(f'`ringrift-node {LIST_COMMANDS[kind]}`' for kind in kinds)}"
     )
 
 
 def _suggest_for_error(client: Client, error: NotFound) -> str:
     match = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
-    return nearest_names(client, match[2], "node" if match[1] in ("peer", "node") else "item") if match else ""
+    return similar_names_hint(client, match[2], "node" if match[1] in ("peer", "node") else "item") if match else ""
 
 
 def warn_unknown_config(client: Client, config: str) -> None:
@@ -352,11 +352,12 @@ def warn_unknown_filter(field_name: str, value: str, names: Iterable[str]) -> No
     existing_values = dict.fromkeys(names)
     if value not in existing_values:
         print_text(
-            f"ringrift-node: no results for the {field_name} {value!r}{known_names(value, existing_values)}", err=True
+            f"ringrift-node: no results for the {field_name} {value!r}{known_names_hint(value, existing_values)}",
+            err=True,
         )
 
 
-def _tls_error() -> type[Exception]:
+def _certificate_error_class() -> type[Exception]:
     """Return the exception class for invalid certificate files. The import is deferred because it is slow."""
     from ringrift_cluster.security.tls import TlsError
 
@@ -364,7 +365,7 @@ def _tls_error() -> type[Exception]:
 
 
 @contextmanager
-def _report_waiting(session: Session) -> Iterator[None]:
+def _report_slow_request(session: Session) -> Iterator[None]:
     """Print a notice to stderr if a request takes longer than a second, and print the cause once it is known."""
     finished = Event()
 
@@ -388,7 +389,7 @@ def _report_waiting(session: Session) -> Iterator[None]:
         finished.set()
 
 
-def advice(error: ClientError, api: str, ca: Path | None) -> str:
+def error_hint(error: ClientError, api: str, ca: Path | None) -> str:
     """Return a parenthesized hint on which option or variable to check after an error, or an empty string."""
     if error.code == "unauthorized":
         return " (pass a token with --token-file or RINGRIFT_AUTH_TOKEN)"
@@ -401,7 +402,7 @@ def advice(error: ClientError, api: str, ca: Path | None) -> str:
     return f" (is a node running? --api {api}{tls_hint})"
 
 
-def exit_code(error: ClientError) -> int:
+def exit_code_for_error(error: ClientError) -> int:
     match error:
         case OutcomeUnknown():
             return EXIT_UNKNOWN
@@ -412,7 +413,7 @@ def exit_code(error: ClientError) -> int:
     return EXIT_REFUSED
 
 
-def with_https(api: str) -> str:
+def default_to_https(api: str) -> str:
     """Return the addresses with https applied to the default address and to any address without a scheme."""
     if api == DEFAULT_API:
         return api.replace("http:", "https:")

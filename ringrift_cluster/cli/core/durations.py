@@ -9,7 +9,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 _SECONDS_PER_UNIT = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 
 
-def seconds(text: str, option: str = "--deadline") -> float:
+def parse_duration_seconds(text: str, option: str = "--deadline") -> float:
     """Parse `90`, `90s`, `10m`, `2h` or `1d`, or exit with a usage error."""
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*([smhd]?)", text.strip())
     if match is None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from operator import attrgetter
 from typing import Any
 
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, NotFound
 
@@ -43,7 +43,7 @@ def _all_ids(client: Client, kind: str) -> Iterator[str]:
             yield from map(attrgetter(id_field), getattr(page, field))
 
 
-def expand(client: Client, kind: str, prefix: str) -> str:
+def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
     """Return the only ID that starts with `prefix`, or `prefix` itself if it is an exact ID or matches nothing.
 
     Exits with a usage error if several IDs match.
@@ -69,8 +69,10 @@ def run_with_prefixes(function: Callable[..., Any], arguments: dict[str, Any], k
     try:
         function(**arguments)
     except NotFound:
-        call: CliCall = arguments["call"]
-        expanded = arguments | {name: expand(call.client, kind, arguments[name]) for name, kind in kinds.items()}
+        call: CliContext = arguments["call"]
+        expanded = arguments | {
+            name: expand_id_prefix(call.client, kind, arguments[name]) for name, kind in kinds.items()
+        }
         if expanded == arguments:
             raise
         function(**expanded)

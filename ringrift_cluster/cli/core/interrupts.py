@@ -9,7 +9,7 @@ from types import FrameType
 
 
 @contextmanager
-def interrupts() -> Iterator[Callable[[], bool]]:
+def catch_termination_signals() -> Iterator[Callable[[], bool]]:
     """Catch SIGINT, SIGTERM and SIGHUP, and yield a function that returns whether any of them was received."""
     received: list[int] = []
 

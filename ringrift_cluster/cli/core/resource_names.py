@@ -9,7 +9,7 @@ from click.shell_completion import (
 )
 
 from ringrift_cluster.client import Client
-from ringrift_cluster.compat.cli_names import standard_setting
+from ringrift_cluster.compat.cli_names import setting_display_name
 from ringrift_cluster.protocol.branches import BranchFilter
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.work import WorkFilter
@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.work import WorkFilter
 MAX_NAMES = 200
 
 
-def _models(client: Client, config: str) -> Iterable[CompletionItem[str]]:
+def _model_names(client: Client, config: str) -> Iterable[CompletionItem[str]]:
     """Yield the generation names of a config's models, or digest prefixes of all models if `config` is empty."""
     for row in client.models(ModelFilter(config=config, limit=MAX_NAMES)).models:
         yield CompletionItem(f"g{row.generation}" if config else row.digest[:12], help=row.status)
@@ -29,8 +29,8 @@ KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] =
     "node": lambda client, _: (row.peer for row in client.peers().peers),
     "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MAX_NAMES)).items),
     "config": lambda client, _: client.elo().configs,
-    "model": _models,
-    "setting": lambda client, _: (standard_setting(row.name) for row in client.settings().settings),
+    "model": _model_names,
+    "setting": lambda client, _: (setting_display_name(row.name) for row in client.settings().settings),
     "template": lambda client, _: (
         name.removeprefix("template/")
         for row in client.settings().settings

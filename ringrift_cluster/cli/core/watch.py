@@ -17,7 +17,7 @@ from ringrift_cluster.cli.render.output import emit_bytes
 INTERVAL_S = 2.0
 
 
-class _Capture(BytesIO):
+class _TerminalAwareBuffer(BytesIO):
     """A buffer that reports whether the real output is a terminal, so that tables keep their layout."""
 
     def __init__(self, terminal: bool) -> None:
@@ -34,7 +34,7 @@ def watch(run_once: Callable[[], None], *, as_json: bool) -> None:
     previous: bytes | None = None
     try:
         while True:
-            buffer = _Capture(terminal)
+            buffer = _TerminalAwareBuffer(terminal)
             stream = TextIOWrapper(buffer, sys.stdout.encoding, "backslashreplace", write_through=True)
             try:
                 with redirect_stdout(stream):

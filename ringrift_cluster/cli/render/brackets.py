@@ -21,7 +21,7 @@ def parse_match_name(match: str) -> Key:
     return part, int(number), int(table or 1)
 
 
-def draw(matches: Sequence[MatchView], part: str, name: Callable[[str], str]) -> list[str]:
+def draw_bracket(matches: Sequence[MatchView], part: str, name: Callable[[str], str]) -> list[str]:
     """Draw one part of a bracket as a tree, with each winner to the right of its match. `name` formats a player."""
     matches_by_key = {
         key: match_view for match_view in matches if (key := parse_match_name(match_view.match))[0] == part
@@ -29,13 +29,13 @@ def draw(matches: Sequence[MatchView], part: str, name: Callable[[str], str]) ->
     last_round = max((number for _, number, _ in matches_by_key), default=0)
     # A second final has the same players as the first, so each final is a separate tree.
     roots = range(1, last_round + 1) if part == FINAL else range(last_round, last_round + 1) if last_round else ()
-    return [line for number in roots for line in _match(matches_by_key, (part, number, 1), name)[0]]
+    return [line for number in roots for line in _draw_match_subtree(matches_by_key, (part, number, 1), name)[0]]
 
 
-def _match(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[str], str]) -> Block:
+def _draw_match_subtree(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[str], str]) -> Block:
     match_view = matches_by_key[key]
     sides = [
-        _match(matches_by_key, feeder_key, name)
+        _draw_match_subtree(matches_by_key, feeder_key, name)
         if feeder_key is not None and feeder_key in matches_by_key
         else ([_player_label(side, name)], 0)
         for side, feeder_key in zip((match_view.a, match_view.b), _feeder_matches(key), strict=True)
@@ -44,7 +44,7 @@ def _match(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[st
     if len(sides) == 1:
         return sides[0]
     upper, lower = sides
-    return _join_blocks(upper, lower, _result(match_view, name))
+    return _join_blocks(upper, lower, _format_match_result(match_view, name))
 
 
 def _feeder_matches(key: Key) -> tuple[Key | None, Key | None]:
@@ -62,7 +62,7 @@ def _player_label(side: str | None, name: Callable[[str], str]) -> str:
     return "?" if side is None else name(side)
 
 
-def _result(match_view: MatchView, name: Callable[[str], str]) -> str:
+def _format_match_result(match_view: MatchView, name: Callable[[str], str]) -> str:
     if match_view.status == "waiting":
         return "?"
     if match_view.status == "open":

@@ -14,12 +14,12 @@ class Quantity(str):
     __slots__ = ()
 
 
-def one_line(text: str) -> str:
+def escape_to_one_line(text: str) -> str:
     """Escape line breaks and other control characters, so that grep and tail see the text as one line."""
-    return printable(text, "")
+    return escape_control_characters(text, "")
 
 
-def printable(text: str, allowed: str) -> str:
+def escape_control_characters(text: str, allowed: str) -> str:
     """Escape all control characters in the text except those in `kept`."""
     if text.isprintable():
         return text
@@ -29,7 +29,7 @@ def printable(text: str, allowed: str) -> str:
     )
 
 
-def span(ms: float) -> Quantity:
+def format_duration(ms: float) -> Quantity:
     """Format a duration with a suitable unit: 45 s, 12 min, 3.5 h or 2.1 d."""
     seconds = ms / 1000
     if seconds < 0:
@@ -43,19 +43,19 @@ def span(ms: float) -> Quantity:
     return Quantity(f"{seconds / 86_400:.1f} d")
 
 
-def ago(at_ms: int, now_ms: int) -> Quantity:
+def format_time_ago(at_ms: int, now_ms: int) -> Quantity:
     """Format the time elapsed since a cluster clock timestamp. Return an empty string for 0, which means unset."""
     if not at_ms:
         return Quantity("")
-    return Quantity(f"{span(now_ms - at_ms)} ago" if at_ms < now_ms else "now")
+    return Quantity(f"{format_duration(now_ms - at_ms)} ago" if at_ms < now_ms else "now")
 
 
-def many(count: int, singular: str, plural: str = "") -> str:
+def format_count(count: int, singular: str, plural: str = "") -> str:
     """Format a count with its noun, such as "1 job" or "2 jobs". `more` overrides the default plural."""
     return f"{count} {singular if count == 1 else plural or f'{singular}s'}"
 
 
-def size(count: float) -> Quantity:
+def format_byte_size(count: float) -> Quantity:
     """Format a number of bytes with a binary unit, such as MiB."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if count < 1024:
@@ -64,12 +64,12 @@ def size(count: float) -> Quantity:
     return Quantity(f"{count:.1f} TiB")
 
 
-def short(name: str) -> str:
+def shorten_digest(name: str) -> str:
     """Shorten the digest in a model or player name to 12 digits, and keep any @ suffix."""
     head, at, rest = name.partition("@")
     return (head[:12] if re.fullmatch(HEX, head) else head) + at + rest
 
 
-def pairs(values: dict[str, int] | dict[str, str]) -> str:
+def format_key_values(values: dict[str, int] | dict[str, str]) -> str:
     """Format a mapping as `name=value` pairs on one line."""
-    return one_line(" ".join(f"{name}={value}" for name, value in values.items()))
+    return escape_to_one_line(" ".join(f"{name}={value}" for name, value in values.items()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from ringrift_cluster.cli.render.format import many, short, span
+from ringrift_cluster.cli.render.format import format_count, format_duration, shorten_digest
 from statemachine.schema.models import Cost, Derivation, Source, Window
 from statemachine.settings.projects import DIRTY
 
@@ -22,47 +22,54 @@ def provenance_lines(value: Derivation, names: Mapping[str, str], made_ms: int) 
     if value.version:
         yield "code", labels[value.version]
     if value.window is not None:
-        yield "games", games_text(value.window, made_ms)
-        yield "played by", _sources(value.window.models, {**names, "": "no model"})
+        yield "games", describe_training_window(value.window, made_ms)
+        yield "played by", _format_game_sources(value.window.models, {**names, "": "no model"})
         if {version.name for version in versions} - {"", value.version}:
-            yield "versions", versions_text(len(versions)) + _sources(versions, {**labels, "": "unknown version"})
-    yield "machine", f"{value.node} ({value.device}): {cost_text(value.cost)}"
+            yield (
+                "versions",
+                format_version_count(len(versions)) + _format_game_sources(versions, {**labels, "": "unknown version"}),
+            )
+    yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost)}"
 
 
-def versions_text(count: int) -> str:
+def format_version_count(count: int) -> str:
     return f"games from {count} versions: " if count > 1 else ""
 
 
-def games_text(window: Window, made_ms: int) -> str:
+def describe_training_window(window: Window, made_ms: int) -> str:
     """Describe the number of games in a training window and their age at `made_ms`."""
-    newest, oldest = (span(made_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
+    newest, oldest = (format_duration(made_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
     age = f"{newest} old" if newest == oldest else f"{newest} to {oldest} old"
-    return f"{window.games:,} in {many(window.files, 'file')}, {age}"
+    return f"{window.games:,} in {format_count(window.files, 'file')}, {age}"
 
 
 def version_labels(commits: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each code version, given its commit. The digest is appended where labels would collide."""
-    texts = {name: version_text(name, commit) for name, commit in commits.items()}
+    texts = {name: format_code_version(name, commit) for name, commit in commits.items()}
     label_counts = Counter(texts.values())
-    return {name: f"{text} ({short(name)})" if label_counts[text] > 1 else text for name, text in texts.items()}
+    return {
+        name: f"{text} ({shorten_digest(name)})" if label_counts[text] > 1 else text for name, text in texts.items()
+    }
 
 
-def version_text(version: str, commit: str) -> str:
+def format_code_version(version: str, commit: str) -> str:
     """Return the Git name of a code version, or the digest prefix of its archive if it has no commit."""
     changed = " + changes" if commit.endswith(DIRTY) else ""
     name = commit or version
     return f"{name if ' ' in name else name[:12]}{changed}"
 
 
-def cost_text(cost: Cost) -> str:
+def describe_machine_cost(cost: Cost) -> str:
     """Describe the machine time used, and its cost where prices are known."""
-    text = f"{span(cost.machine_ms)} of machine time"
-    if not (cents := cents_text(cost)):
+    text = f"{format_duration(cost.machine_ms)} of machine time"
+    if not (cents := format_cents(cost)):
         return text
-    return f"{text}, {cents} cents" + (f" and {span(cost.unpriced_ms)} without a price" if cost.unpriced_ms else "")
+    return f"{text}, {cents} cents" + (
+        f" and {format_duration(cost.unpriced_ms)} without a price" if cost.unpriced_ms else ""
+    )
 
 
-def cents_text(cost: Cost) -> str:
+def format_cents(cost: Cost) -> str:
     """Format a cost in cents, or return an empty string if no price is known."""
     if cost.unpriced_ms >= cost.machine_ms:
         return ""
@@ -70,8 +77,8 @@ def cents_text(cost: Cost) -> str:
     return f"{cents:,.0f}" if cents >= 10 or not cents else f"{cents:.2g}"
 
 
-def _sources(sources: tuple[Source, ...], names: Mapping[str, str]) -> str:
-    game_counts = [(names.get(source.name) or short(source.name), source.games) for source in sources]
+def _format_game_sources(sources: tuple[Source, ...], names: Mapping[str, str]) -> str:
+    game_counts = [(names.get(source.name) or shorten_digest(source.name), source.games) for source in sources]
     return (
         ", ".join(f"{name} ({games:,})" for name, games in game_counts) if len(game_counts) > 1 else game_counts[0][0]
     )

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TextIO, TypeVar
 import click
 import msgspec
 
-from ringrift_cluster.cli.render.format import printable
+from ringrift_cluster.cli.render.format import escape_control_characters
 
 if TYPE_CHECKING:
     from ringrift_cluster.cli.render.table import Printable
@@ -23,7 +23,7 @@ T = TypeVar("T")
 MIN_WIDTH = 40
 
 
-def start_lines(name: str, status: str, details: str, show: str) -> Iterable[str]:
+def format_start_result(name: str, status: str, details: str, show: str) -> Iterable[str]:
     """Yield the output of a `start` command, which is idempotent. `show` is the command that displays the details."""
     yield f"{name} is {status}{details}"
     if status != "running":
@@ -31,7 +31,7 @@ def start_lines(name: str, status: str, details: str, show: str) -> Iterable[str
     yield f"ringrift-node {show}"
 
 
-def outcome_line(message: str) -> Callable[[Outcome], Iterable[Printable]]:
+def outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:
     """Return a renderer that prints a message followed by the Raft log index of the outcome."""
     return lambda outcome: [f"{message} (entry {outcome.index})"]
 
@@ -59,7 +59,7 @@ def print_text(text: str, *, err: bool = False) -> None:
 
     Only the first line is wrapped to the terminal width, because later lines contain tables, JSON or program errors.
     """
-    text, width = printable(text, "\n"), _output_width(sys.stderr if err else sys.stdout)
+    text, width = escape_control_characters(text, "\n"), _output_width(sys.stderr if err else sys.stdout)
     first, *more = text.split("\n", 1)
     click.echo("\n".join([_wrap_text(first, width) if len(first) > width else first, *more]), err=err)
 
@@ -81,7 +81,7 @@ def print_log(chunks: Iterable[bytes], *, err: bool = False) -> None:
             emit_bytes(chunk)
         return
     for text in iterdecode(chunks, "utf-8", "replace"):
-        click.echo(printable(text, "\n\t"), nl=False, err=err)
+        click.echo(escape_control_characters(text, "\n\t"), nl=False, err=err)
 
 
 def emit_json(value: object, indent: int = 0) -> None:

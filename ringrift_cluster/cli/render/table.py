@@ -9,8 +9,15 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any
 
-from ringrift_cluster.cli.render.format import Quantity, ago, one_line, pairs, short, size
-from statemachine.types import is_name
+from ringrift_cluster.cli.render.format import (
+    Quantity,
+    escape_to_one_line,
+    format_byte_size,
+    format_key_values,
+    format_time_ago,
+    shorten_digest,
+)
+from statemachine.types import is_valid_id
 
 #: Maps a column name to a function that computes the cell value from a row.
 Cells = Mapping[str, Callable[[Any], object]]
@@ -42,59 +49,68 @@ class Table:
         """Build a table from objects and a column specification such as `games node=peer.name score=wins:.1%`.
 
         Each column has the form `NAME[=FIELD][:FORMAT]`. An underscore in NAME is printed as a space, and FIELD
-        defaults to NAME. FORMAT is a Python format specification, `bytes`, or `ago` for a cluster clock timestamp
-        relative to `now_ms`. `cells` provides the functions for computed columns.
+        defaults to NAME. FORMAT is a Python format specification, `bytes`, or `format_time_ago` for a cluster clock
+        timestamp relative to `now_ms`. `cells` provides the functions for computed columns.
         """
         specs = [match.groups() for match in map(COLUMN.fullmatch, columns.split()) if match]
         getters = [
             ((cells or {}).get(name) or attrgetter(field or name), format_spec) for name, field, format_spec in specs
         ]
         names = [name.replace("_", " ").strip() for name, _, _ in specs]
-        return cls(names, ([_text(value(row), format_spec, now_ms) for value, format_spec in getters] for row in rows))
+        return cls(
+            names, ([_format_cell(value(row), format_spec, now_ms) for value, format_spec in getters] for row in rows)
+        )
 
     def lines(self, width: int = sys.maxsize) -> Iterator[str]:
         """Yield the heading and the rows. A line exceeds `width` only if it contains a single ID that is longer."""
-        names, *rows = ([_text(cell) for cell in row] for row in (self.names, *self.rows))
+        names, *rows = ([_format_cell(cell) for cell in row] for row in (self.names, *self.rows))
         if not rows:
             yield self.empty
             return
-        if sum(_widths([names, *rows])) + len(GAP) * (len(names) - 1) > width:
+        if sum(_column_widths([names, *rows])) + len(GAP) * (len(names) - 1) > width:
             models = [name in MODEL_COLUMNS for name in names]
-            rows = [[short(text) if model else text for text, model in zip(row, models, strict=True)] for row in rows]
-        widths = _widths([names, *rows])
+            rows = [
+                [shorten_digest(text) if model else text for text, model in zip(row, models, strict=True)]
+                for row in rows
+            ]
+        widths = _column_widths([names, *rows])
         empty = [not any(row[column] for row in rows) for column in range(len(names))]
         numeric_columns = {column for row in rows for column, text in enumerate(row) if isinstance(text, Quantity)}
         inline_columns, last_width, gap = _fit_columns(widths, empty, width)
         for row in [names, *rows]:
-            too_long = row is not names and _width(row[inline_columns[-1]]) > last_width and len(inline_columns) > 1
+            too_long = (
+                row is not names and _display_width(row[inline_columns[-1]]) > last_width and len(inline_columns) > 1
+            )
             row_columns = inline_columns[:-1] if too_long else inline_columns
-            padding = [" " * (column_width - _width(text)) for column_width, text in zip(widths, row, strict=True)]
+            padding = [
+                " " * (column_width - _display_width(text)) for column_width, text in zip(widths, row, strict=True)
+            ]
             cells = (padding[n] + row[n] if n in numeric_columns else row[n] + padding[n] for n in row_columns)
             yield from _wrap_parts([gap.join(cells).rstrip()], width) or [""]
             moved_cells = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in row_columns]
             for line in _wrap_parts(moved_cells, width - len(INDENT)) if row is not names else ():
-                yield INDENT[: width - _width(line)] + line
+                yield INDENT[: width - _display_width(line)] + line
 
 
 #: One element of a command's human-readable output.
 Printable = str | Table
 
 
-def _text(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
+def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
     """Format a cell value as human-readable text on one line."""
     match value:
         case None:
             return ""
         case str():
-            return one_line(value)
+            return escape_to_one_line(value)
         case dict():
-            return pairs(value)
+            return format_key_values(value)
         case list() | tuple():
-            return one_line(", ".join(value))
+            return escape_to_one_line(", ".join(value))
     if format_spec == "ago":
-        return ago(value, now_ms)
+        return format_time_ago(value, now_ms)
     return (
-        size(value)
+        format_byte_size(value)
         if format_spec == "bytes"
         else Quantity(format(value, format_spec or "g" * isinstance(value, float)))
     )
@@ -119,11 +135,11 @@ def _wrap_parts(parts: Iterable[str], width: int, separator: str = GAP) -> list[
     lines = [""]
     for part in parts:
         joined = lines[-1] + separator + part if lines[-1] else part
-        if _width(joined) <= width:
+        if _display_width(joined) <= width:
             lines[-1] = joined
         elif " " in part:
             lines += _wrap_parts(part.split(" "), width, " ")
-        elif part and is_name(part):
+        elif part and is_valid_id(part):
             lines.append(part)
         else:
             from rich.cells import chop_cells
@@ -132,11 +148,11 @@ def _wrap_parts(parts: Iterable[str], width: int, separator: str = GAP) -> list[
     return [line for line in lines if line]
 
 
-def _widths(rows: Iterable[Sequence[str]]) -> list[int]:
-    return [max(map(_width, column)) for column in zip(*rows, strict=True)]
+def _column_widths(rows: Iterable[Sequence[str]]) -> list[int]:
+    return [max(map(_display_width, column)) for column in zip(*rows, strict=True)]
 
 
-def _width(text: str) -> int:
+def _display_width(text: str) -> int:
     """Return the display width of the text in terminal columns."""
     if text.isascii():
         return len(text)

@@ -115,12 +115,12 @@ class NodeOperations(Resource):
     @operation
     def shutdown(self, *, reason: str = "", stop_jobs: bool = False, node_id: str | None = None) -> Flow[ShuttingDown]:
         """Stop the node `node_id` (default: the node at the first address). The request is never retried."""
-        return _send_once(self.session, "/admin/shutdown", Shutdown(reason, node_id, stop_jobs))
+        return _send_shutdown_without_retry(self.session, "/admin/shutdown", Shutdown(reason, node_id, stop_jobs))
 
     @operation
     def restart(self, *, reason: str = "", node_id: str | None = None) -> Flow[ShuttingDown]:
         """Restart the node `node_id` (default: the node at the first address). The request is never retried."""
-        return _send_once(self.session, "/admin/restart", RestartOrder(reason, node_id))
+        return _send_shutdown_without_retry(self.session, "/admin/restart", RestartOrder(reason, node_id))
 
     @operation
     def fleet(self) -> Flow[Fleet]:
@@ -143,7 +143,7 @@ class NodeOperations(Resource):
         return results
 
 
-def _send_once(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
+def _send_shutdown_without_retry(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
     encoded, headers = msgspec.json.encode(body), {"content-type": "application/json"}
     response = yield from session.ask("POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S)
     return msgspec.json.decode(response.body, type=ShuttingDown)

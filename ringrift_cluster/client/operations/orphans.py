@@ -28,7 +28,9 @@ class OrphanOperations(Resource):
     @operation
     def orphans(self, node_id: str, *, holder: str = "", after: str = "") -> Flow[OrphanPage]:
         """List one page of orphaned files on a node, or in the bucket `holder` that the node audits."""
-        return self._relay(node_id, "/sync/orphans", OrphanPage, query=urlencode({"holder": holder, "after": after}))
+        return self._relay_request_to_node(
+            node_id, "/sync/orphans", OrphanPage, query=urlencode({"holder": holder, "after": after})
+        )
 
     @operation
     def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
@@ -39,14 +41,16 @@ class OrphanOperations(Resource):
     def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:
         """Delete up to 200 orphaned files from a node, or from the bucket `holder` that the node audits."""
         body = OrphanPurge(holder or node_id, list(digests))
-        return self._relay(node_id, "/sync/orphans/purge", PurgedOrphans, method="POST", body=body)
+        return self._relay_request_to_node(node_id, "/sync/orphans/purge", PurgedOrphans, method="POST", body=body)
 
     @operation
     def claim_bucket(self, node_id: str, holder: str) -> Flow[ClaimedBucket]:
         """Take over a bucket from another cluster, through a node with access to it. No file is deleted."""
-        return self._relay(node_id, "/sync/bucket/claim", ClaimedBucket, method="POST", body=BucketClaim(holder))
+        return self._relay_request_to_node(
+            node_id, "/sync/bucket/claim", ClaimedBucket, method="POST", body=BucketClaim(holder)
+        )
 
-    def _relay(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
+    def _relay_request_to_node(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
         body = msgspec.json.encode({"node_id": node_id, "path": path, **request})
         headers = {"content-type": "application/json"}
         # The relay already retries for a few seconds. Retrying here would only delay reporting that a node is down.

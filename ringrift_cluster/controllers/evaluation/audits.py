@@ -35,10 +35,10 @@ def queue_audits(state: State) -> list[Command]:
     if state.cluster.feature_level < 2:
         return []
     latest = islice(reversed(state.matches.values()), MAX_RECENT_MATCHES)
-    return [command for match in latest if (command := _audit_item(state, match)) is not None]
+    return [command for match in latest if (command := _build_audit_item(state, match)) is not None]
 
 
-def _audit_item(state: State, match: Match) -> AddWork | None:
+def _build_audit_item(state: State, match: Match) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None
@@ -47,7 +47,7 @@ def _audit_item(state: State, match: Match) -> AddWork | None:
     audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
     if original is None or match.voided or audit_name in state.work or match.match in state.index.audits:
         return None
-    spec, needs = original.spec, state.needs_of(original.spec)
+    spec, needs = original.spec, state.resource_needs(original.spec)
     other_nodes = [
         peer.peer
         for peer in state.peers.values()

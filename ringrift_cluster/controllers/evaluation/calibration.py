@@ -13,7 +13,7 @@ from msgspec import Struct
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
 from ringrift_cluster.controllers.work_items import numbered_items
 from statemachine.commands.work import AddWork
-from statemachine.evaluation.samples import Sample, build_sample
+from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.validations import CALIBRATION_PREFIX
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
@@ -32,7 +32,7 @@ IN_FLIGHT = 2
 class Calibration(Struct, frozen=True):
     """A player's results against itself, and the evaluation work items that produced them."""
 
-    equal: Sample
+    equal: ScoreSample
     #: Number of calibration games that must still be played before the gating match can continue.
     missing: int
     stem: str
@@ -64,7 +64,7 @@ def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None
     return Calibration(equal, max(missing, 0), stem, tuple(items))
 
 
-def next_games(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
+def next_calibration_evaluations(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.rows if item.finished_at_ms == 0]

@@ -25,10 +25,10 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.meetings import Meeting, Results
+from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import MEETING
-from statemachine.evaluation.progress import next_meetings, plan_results, read
-from statemachine.models.registry import model_of
+from statemachine.evaluation.progress import plan_results, playable_matches, read
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -51,7 +51,7 @@ MAX_REASON = 200
 CANNOT_PLAY = "player {} cannot play: "
 
 
-def play_plans(state: State) -> list[Command]:
+def advance_match_plans(state: State) -> list[Command]:
     """Advance each running plan, and cancel the unfinished evaluations of plans that have ended."""
     commands: list[Command] = []
     for match_plan in state.plans.values():
@@ -68,9 +68,9 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
     if not results and len(unplayed) >= MAX_UNPLAYED:
         return [EndPlan(plan=name, status=PlanStatus.ABANDONED, reason=unplayed[-1])]
-    meetings = next_meetings(plan, results)
+    meetings = playable_matches(plan, results)
     if not meetings:
-        return _end_plan(plan, results)
+        return _complete_plan(plan, results)
     limit = SEQUENTIAL_IN_FLIGHT if plan.spec.format is Format.SEQUENTIAL else IN_FLIGHT
     free_slots = limit - len(state.index.gauntlet_work.get(name, ()))
     commands: list[Command] = []
@@ -83,7 +83,7 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     return commands
 
 
-def _end_plan(plan: Plan, results: Results) -> list[Command]:
+def _complete_plan(plan: Plan, results: Results) -> list[Command]:
     summary = read(plan, results)
     games = sum(total_games(standing.tally) for standing in results.values())
     if not games:
@@ -95,17 +95,19 @@ def _end_plan(plan: Plan, results: Results) -> list[Command]:
 
 
 def _advance_match(
-    state: State, config: GameConfig, plan: Plan, meeting: Meeting, results: Results, free_slots: int
+    state: State, config: GameConfig, plan: Plan, meeting: MatchState, results: Results, free_slots: int
 ) -> Sequence[Command]:
     """Queue the evaluations that a match still needs, or forfeit the match if it cannot be played."""
     name, a, b = plan.spec.plan, meeting.a or "", meeting.b or ""
     for player in (a, b):
-        if (digest := model_of(player)) and not is_available(state, digest):
+        if (digest := participant_model_digest(player)) and not is_available(state, digest):
             return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
     items, names = numbered_items(state, f"{name}/{meeting.name}", free_slots)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
-        forfeit = _forfeit(failed, a, b, results, goes_on=bool(meeting.games or unfinished_group_count(items)))
+        forfeit = _find_forfeiting_player(
+            failed, a, b, results, goes_on=bool(meeting.games or unfinished_group_count(items))
+        )
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
@@ -122,11 +124,13 @@ def _advance_match(
 
 
 def _template_for_versions() -> ChangeSetting:
-    value = settings_codec.encode(version_players.template())
+    value = settings_codec.encode(version_players.version_match_template())
     return ChangeSetting(f"template/{version_players.TEMPLATE}", value, expected_version=0, by="match_plans")
 
 
-def _forfeit(failed: list[Work], a: str, b: str, results: Results, *, goes_on: bool) -> tuple[str, str] | None:
+def _find_forfeiting_player(
+    failed: list[Work], a: str, b: str, results: Results, *, goes_on: bool
+) -> tuple[str, str] | None:
     """Return the player that forfeits a match ("" if the fault cannot be attributed) and the reason.
 
     Return None if other evaluations may still complete the match.

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from executors.engines import version_players
 from executors.jobs.templates import seed_for_work
-from ringrift_cluster.controllers.work_items import work_item
+from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import pair_key
@@ -52,27 +52,27 @@ def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made:
     `made` lists the existing work items. The games of those that are unfinished are not queued again.
     """
     config = state.configs()[pairing.config]
-    remaining_groups = -(-pairing.games // group_games(config)) - unfinished_group_count(made)
+    remaining_groups = -(-pairing.games // games_per_group(config)) - unfinished_group_count(made)
     groups_per_item = pairing.groups or config.gate.groups_per_job
     return [
-        _evaluation(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
+        _build_evaluation_item(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
         for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False)
     ]
 
 
-def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, groups: int) -> AddWork:
+def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, name: str, groups: int) -> AddWork:
     """Build a work item that plays `groups` groups of games.
 
     A model is passed as the input `a` or `b`. A baseline is passed as a parameter of the same name.
     """
     gate = config.gate
     sides = {"a": pairing.a, "b": pairing.b}
-    models = {side: model_of(player) for side, player in sides.items()}
+    models = {side: participant_model_digest(player) for side, player in sides.items()}
     stage = gate.stage if pairing.priority is None else replace(gate.stage, priority=pairing.priority)
     by_versions = bool(version_players.version_prefix(pairing.a))
     if by_versions:
         stage = replace(stage, template=version_players.TEMPLATE, params={}, needs=None)
-    return work_item(
+    return build_stage_item(
         name,
         "evaluation",
         pairing.config,
@@ -82,7 +82,7 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
             "seed": str(seed_for_work(f"{name} {state.cluster.seq}")),
             "groups": str(groups),
             # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
-            **({} if "games" in gate.stage.params else {"games": str(groups * group_games(config))}),
+            **({} if "games" in gate.stage.params else {"games": str(groups * games_per_group(config))}),
             # Games of a player against itself must not affect the ratings.
             **({} if pairing.a == pairing.b else {"participant_a": pairing.a, "participant_b": pairing.b}),
             **({"players": str(config.players)} if by_versions else _engine_params(pairing, gate.harness)),
@@ -101,19 +101,19 @@ def _engine_params(pairing: Pairing, default_harness: str) -> dict[str, str]:
     return {"engine": ",".join(engines)} if set(engines) != {default_harness} else {}
 
 
-def rating_priority(config: GameConfig) -> int:
+def rating_game_priority(config: GameConfig) -> int:
     """Return the priority of rating games, which is low enough that they do not delay gating matches."""
     return min(config.selfplay.stage.priority, max(config.gate.stage.priority - PRIORITY_REDUCTION, 0))
 
 
-def participant(digest: str, config: GameConfig) -> str:
+def rated_player_name(digest: str, config: GameConfig) -> str:
     """Return the name under which a model is rated: its digest and the evaluation harness."""
     return f"{digest}@{config.gate.harness}"
 
 
-def record(state: State, config: str, us: str, them: str) -> tuple[int, int]:
+def head_to_head_score(state: State, config: str, us: str, them: str) -> tuple[int, int]:
     """Return the score of `us` against `them` in half points, and the number of games that they have played."""
-    standing = state.standings.get(pair_key(state.index.game_of(config), us, them))
+    standing = state.standings.get(pair_key(state.index.root_config(config), us, them))
     if standing is None:
         return 0, 0
     won, drawn, lost = wins_draws_losses(standing.tally)
@@ -122,11 +122,11 @@ def record(state: State, config: str, us: str, them: str) -> tuple[int, int]:
 
 def changed_at_ms(state: State, key: str, config: GameConfig) -> int:
     """Return when a game config or the job template of its evaluations was last changed."""
-    names = (f"config/{state.index.game_of(key)}", f"template/{config.gate.stage.template}")
+    names = (f"config/{state.index.root_config(key)}", f"template/{config.gate.stage.template}")
     return max(setting.at_ms if (setting := state.settings.get(name)) else 0 for name in names)
 
 
-def group_games(config: GameConfig) -> int:
+def games_per_group(config: GameConfig) -> int:
     """Return the number of games in a group, which plays one opening with each player in each seat."""
     return 2 if config.players == 2 else 2 * config.players
 

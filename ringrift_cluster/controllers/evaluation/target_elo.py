@@ -1,7 +1,7 @@
 """Records the champion's rating of each config that has a `target_elo`.
 
 A fit of thousands of models takes longer than the election timeout, so it must not run on the consensus thread. The
-controller therefore has two steps: `fit_inputs` reads the state, and `fit_ratings` runs in a worker thread.
+controller therefore has two steps: `collect_rating_inputs` reads the state, and `fit_ratings` runs in a worker thread.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
 
-class FitInput(NamedTuple):
+class RatingFitInput(NamedTuple):
     """An immutable copy of the state that one fit needs."""
 
     champion: str
@@ -24,18 +24,18 @@ class FitInput(NamedTuple):
     recorded_elo: int | None
 
 
-def fit_inputs(state: State) -> list[FitInput]:
+def collect_rating_inputs(state: State) -> list[RatingFitInput]:
     """Collect the match results of every config that has a target and a champion."""
     if state.cluster.feature_level < RECORDED_RATING_LEVEL:
         return []
     return [
-        FitInput(champion, config_results(state, key), recorded_rating(state, key))
+        RatingFitInput(champion, config_results(state, key), recorded_rating(state, key))
         for key, config in state.configs().items()
         if config.target_elo and (champion := state.index.champions.get(key))
     ]
 
 
-def fit_ratings(inputs: Iterable[FitInput]) -> list[Command]:
+def fit_ratings(inputs: Iterable[RatingFitInput]) -> list[Command]:
     """Fit the ratings, and return a command for each champion whose rating has changed."""
     return [
         RecordRating(results.config, champion, elo)

@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from ringrift_cluster.controllers.training.train import schedule
-from ringrift_cluster.controllers.work_items import params_at
+from ringrift_cluster.controllers.training.train import scheduled_training_params
+from ringrift_cluster.controllers.work_items import scheduled_params_at
 from ringrift_cluster.protocol.branches import OwnSetting
-from ringrift_cluster.protocol.setting_fields import PARAMS, find_object
+from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
@@ -21,7 +21,7 @@ from statemachine.state import State
 VERSION = "version"
 
 
-def differences(state: State, branch: Branch) -> list[OwnSetting]:
+def overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     """Return each setting that a branch overrides, with the parent's value.
 
     If the parent has taken over the branch, the parent's value from before the takeover is used.
@@ -33,8 +33,8 @@ def differences(state: State, branch: Branch) -> list[OwnSetting]:
     config = settings_codec.decode(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
     overrides = [
-        OwnSetting(path, _format_value(new), current_value(state, spec.parent, config, path))
-        for path, new in _changes(branch)
+        OwnSetting(path, _format_value(new), current_field_value(state, spec.parent, config, path))
+        for path, new in _decode_overrides(branch)
     ]
     for name, project in state.projects().items():
         if (branch_version := project.find(spec.version)) is not None:
@@ -47,22 +47,22 @@ def differences(state: State, branch: Branch) -> list[OwnSetting]:
     return overrides
 
 
-def _changes(branch: Branch) -> list[tuple[str, Any]]:
+def _decode_overrides(branch: Branch) -> list[tuple[str, Any]]:
     return [(path, msgspec.json.decode(text)) for path, text in branch.spec.changes.items()]
 
 
-def current_value(state: State, key: str, config: GameConfig, path: str) -> str:
+def current_field_value(state: State, key: str, config: GameConfig, path: str) -> str:
     """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
-    section = find_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
+    section = find_parent_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
     *parent_path, name = path.split(".")
     if parent_path[-1:] != [PARAMS]:
         return _format_value(section.get(name, ""))
     if (scheduled_value := _scheduled_params(state, key, config, parent_path[0]).get(name)) is not None:
         return f"{scheduled_value} (current scheduled value)"
-    return section.get(name) or _defaults(state, config, parent_path[:-1]).get(name, "")
+    return section.get(name) or _template_default_params(state, config, parent_path[:-1]).get(name, "")
 
 
-def _defaults(state: State, config: GameConfig, steps: list[str]) -> dict[str, str]:
+def _template_default_params(state: State, config: GameConfig, steps: list[str]) -> dict[str, str]:
     """Return the default parameters of a stage's job template."""
     stages: dict[str, Stage] = {**config.stages, "gate": config.gate.stage}
     stage = stages.get(steps[1] if steps[0] == "steps" else steps[0])
@@ -74,8 +74,10 @@ def _scheduled_params(state: State, key: str, config: GameConfig, stage: str) ->
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
-        return schedule(config.training, totals)
-    return params_at(config.selfplay.params_by_games, totals.games_behind) if stage == "selfplay" else {}
+        return scheduled_training_params(config.training, totals)
+    return (
+        scheduled_params_at(config.selfplay.params_by_games, totals.champion_game_count) if stage == "selfplay" else {}
+    )
 
 
 def _format_value(value: Any) -> str:

@@ -1,7 +1,7 @@
 """Reports the resources that experiment branches have used, and whether they train better than their parent config.
 
-`snapshot_family` quickly copies the state of a config and its branches. `readings` then fits ratings to that copy,
-which takes longer but does not access the cluster state.
+`snapshot_family` quickly copies the state of a config and its branches. `compare_experiment` then fits ratings to that
+copy, which takes longer but does not access the cluster state.
 
 Runs are compared at equal machine time or cost. A branch's counter starts at its parent's total at the time of the
 fork, so the two counters are directly comparable. With one run per side, the champions are compared. With several runs,
@@ -17,16 +17,16 @@ from functools import cached_property
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.pairings import participant
-from ringrift_cluster.controllers.experiments.branch_differences import differences
+from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
+from ringrift_cluster.controllers.experiments.branch_differences import overridden_settings
 from ringrift_cluster.controllers.experiments.branches import stall_reason
 from ringrift_cluster.controllers.experiments.comparison import (
     SIGNIFICANCE_LEVEL,
     Comparison,
     compare_champions,
     compare_settings,
-    run_score,
-    value_at,
+    final_mean_elo,
+    timeline_value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
@@ -53,7 +53,7 @@ FORMATTERS: dict[str, Callable[[float], str]] = {
 }
 
 
-class ConfigStanding(Struct, frozen=True):
+class ConfigProgress(Struct, frozen=True):
     """A snapshot of a config's resource usage, game count and champion."""
 
     spent: Spent
@@ -61,14 +61,14 @@ class ConfigStanding(Struct, frozen=True):
     champion: str
 
 
-class Family(Struct, frozen=True):
+class ConfigFamily(Struct, frozen=True):
     """A snapshot of a game config and its experiment branches."""
 
     parent: str
     config: GameConfig
     branches: tuple[Branch, ...]
     #: The standings of the parent config and of each branch, by config name.
-    standings: Mapping[str, ConfigStanding]
+    standings: Mapping[str, ConfigProgress]
     #: The settings that each branch overrides.
     differences: Mapping[str, list[OwnSetting]]
     #: The match results of the parent config and all of its branches.
@@ -89,7 +89,7 @@ class RunGroup(Struct, frozen=True):
     runs: tuple[Branch, ...]
 
 
-class Reading(Struct, frozen=True):
+class ExperimentComparison(Struct, frozen=True):
     """The comparison of an experiment with its control runs or parent config, at equal machine time or cost."""
 
     #: The basis of the comparison: `machine time` or `cost`.
@@ -109,7 +109,7 @@ def group_branches(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in runs_by_group.items()}
 
 
-def snapshot_family(state: State, parent: str) -> Family:
+def snapshot_family(state: State, parent: str) -> ConfigFamily:
     """Take a snapshot of a game config and its experiment branches."""
     config = state.config(parent)
     assert config is not None  # Every branch has a parent, and configs are never removed.
@@ -119,15 +119,15 @@ def snapshot_family(state: State, parent: str) -> Family:
     alive = (
         [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE] if spent[parent].cent_ms else []
     )
-    return Family(
+    return ConfigFamily(
         parent,
         config,
         tuple(branches.values()),
         {
-            key: ConfigStanding(usage, totals[key].games if key in totals else 0, champions.get(key, ""))
+            key: ConfigProgress(usage, totals[key].games if key in totals else 0, champions.get(key, ""))
             for key, usage in spent.items()
         },
-        {key: differences(state, row) for key, row in branches.items()},
+        {key: overridden_settings(state, row) for key, row in branches.items()},
         config_results(state, parent),
         bool(alive) and all(costs.hourly_price(state, peer) is not None for peer in alive),
         {row.spec.group: row for row in state.populations.values() if row.spec.parent == parent},
@@ -158,12 +158,12 @@ class RatingPool:
         return self._differences[us, them]
 
 
-def readings(family: Family, group: RunGroup, pool: RatingPool) -> list[Reading]:
+def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> list[ExperimentComparison]:
     """Compare an experiment with its control runs or parent config.
 
     The result is empty until both sides have champions and rating games connect those champions.
     """
-    results: list[Reading] = []
+    results: list[ExperimentComparison] = []
     for basis in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
         reading = _compare_group(family, group, pool, basis)
         if reading is not None and (not results or reading.comparison != results[0].comparison):
@@ -171,7 +171,7 @@ def readings(family: Family, group: RunGroup, pool: RatingPool) -> list[Reading]
     return results
 
 
-def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
+def describe_next_step(family: ConfigFamily, group: RunGroup, found: Sequence[ExperimentComparison]) -> str:
     """Describe the next step for an experiment, or how to obtain a conclusive result."""
     running = [run for run in group.runs if run.status is BranchStatus.RUNNING]
     if not found:
@@ -202,12 +202,12 @@ def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
     return "" if comparison.about == "settings" else comparison.settles
 
 
-def _has_own_champion(family: Family, branch: Branch) -> bool:
+def _has_own_champion(family: ConfigFamily, branch: Branch) -> bool:
     model = family.table.models.get(family.standings[branch.branch].champion)
     return model is not None and model.config == branch.branch
 
 
-class _Run(Struct, frozen=True):
+class _RunTimeline(Struct, frozen=True):
     """A run's champions, each with the usage at its promotion, and the usage at the run's start and end."""
 
     key: str
@@ -216,9 +216,9 @@ class _Run(Struct, frozen=True):
     end: float
 
 
-def _compare_group(family: Family, group: RunGroup, pool: RatingPool, basis: str) -> Reading | None:
+def _compare_group(family: ConfigFamily, group: RunGroup, pool: RatingPool, basis: str) -> ExperimentComparison | None:
     measure = MEASURES[basis]
-    experiments, controls = _sides(group)
+    experiments, controls = _split_control_runs(group)
     if not experiments:
         return None
     sides = [[_branch_run(family, branch, measure) for branch in branches] for branches in (experiments, controls)]
@@ -227,17 +227,17 @@ def _compare_group(family: Family, group: RunGroup, pool: RatingPool, basis: str
     used = min(run.end - run.start for side in sides for run in side)
     spent = FORMATTERS[basis](used)
     if len(sides[0]) == len(sides[1]) == 1:
-        players = tuple(value_at(run.line, run.start + used) or "" for (run,) in sides)
+        players = tuple(timeline_value_at(run.line, run.start + used) or "" for (run,) in sides)
         comparison = _compare_single_runs(family, pool, experiments[0], *players) if all(players) else None
-        return Reading(basis, spent, comparison, players) if comparison is not None else None
+        return ExperimentComparison(basis, spent, comparison, players) if comparison is not None else None
     scores = [_run_scores(family, pool, side, used) for side in sides]
     if any(len(side_scores) < len(side) for side_scores, side in zip(scores, sides, strict=True)):
         return None
-    earlier = _earlier_scores(family, group, pool, measure)
-    return Reading(basis, spent, compare_settings(group.name, *scores, spent=spent, earlier=earlier))
+    earlier = _earlier_group_scores(family, group, pool, measure)
+    return ExperimentComparison(basis, spent, compare_settings(group.name, *scores, spent=spent, earlier=earlier))
 
 
-def _sides(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
+def _split_control_runs(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
     """Split a group into experiment runs and control runs. Omit runs that ended early, unless a side has no others."""
     experiments, controls = ([run for run in group.runs if run.spec.control is control] for control in (False, True))
     return _full_length_runs(experiments), _full_length_runs(controls)
@@ -247,23 +247,26 @@ def _full_length_runs(runs: list[Branch]) -> list[Branch]:
     return [run for run in runs if run.status not in EARLY_END_STATUSES] or runs
 
 
-def _branch_run(family: Family, branch: Branch, measure: Measure) -> _Run:
+def _branch_run(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
     standing, start, takeover = family.standings[branch.branch], measure(branch.start), branch.taken_over
     end = max(measure(standing.spent), start)
-    timeline = _promotions(family, branch.branch, measure)
+    timeline = _promotion_timeline(family, branch.branch, measure)
     if not branch.spec.anew:
-        timeline = [(start, value_at(_promotions(family, family.parent, measure), start) or branch.model), *timeline]
+        timeline = [
+            (start, timeline_value_at(_promotion_timeline(family, family.parent, measure), start) or branch.model),
+            *timeline,
+        ]
     if takeover is not None and takeover.model is not None:
         timeline = sorted([*timeline, (measure(takeover.model.spent or Spent()), takeover.champion)])
     if standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
         timeline.append((end, standing.champion))
-    return _Run(branch.branch, timeline, start, end)
+    return _RunTimeline(branch.branch, timeline, start, end)
 
 
-def _parent_run(family: Family, branch: Branch, measure: Measure) -> _Run:
+def _parent_run(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
     """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
     standing, start = family.standings[family.parent], measure(branch.start)
-    timeline, end = _promotions(family, family.parent, measure), measure(standing.spent)
+    timeline, end = _promotion_timeline(family, family.parent, measure), measure(standing.spent)
     adopted_champion = (
         branch.taken_over.champion if branch.taken_over is not None and branch.taken_over.model is not None else ""
     )
@@ -272,55 +275,61 @@ def _parent_run(family: Family, branch: Branch, measure: Measure) -> _Run:
         timeline, end = [entry for entry in timeline if entry[0] <= since and entry[1] != adopted_champion], since
     elif standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
         timeline.append((end, standing.champion))
-    return _Run(family.parent, timeline, start, max(end, start))
+    return _RunTimeline(family.parent, timeline, start, max(end, start))
 
 
-def _promotions(family: Family, key: str, measure: Measure) -> list[tuple[float, str]]:
+def _promotion_timeline(family: ConfigFamily, key: str, measure: Measure) -> list[tuple[float, str]]:
     """Return the champions of a config, each with the machine time or cost at which it was promoted."""
     models = [model for model in family.table.models.values() if model.config == key and model.promoted_at_ms]
     models.sort(key=lambda model: (measure(model.spent or Spent()), model.promoted_at_ms))
     return [(measure(model.spent or Spent()), model.digest) for model in models]
 
 
-def _compare_single_runs(family: Family, pool: RatingPool, branch: Branch, us: str, them: str) -> Comparison | None:
+def _compare_single_runs(
+    family: ConfigFamily, pool: RatingPool, branch: Branch, us: str, them: str
+) -> Comparison | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
-    name, other = _display_name(family, us), _display_name(family, them)
+    name, other = _champion_display_name(family, us), _champion_display_name(family, them)
     if us == them:
         return compare_champions(name, name, 0.0, 0.0)
     if _original_model(family, us).config != branch.branch:
         name = f"{name} (the initial champion of {branch.spec.group})"
-    elo_difference = pool.difference(participant(us, family.config), participant(them, family.config))
+    elo_difference = pool.difference(rated_player_name(us, family.config), rated_player_name(them, family.config))
     return compare_champions(name, other, *elo_difference) if elo_difference is not None else None
 
 
-def _run_scores(family: Family, pool: RatingPool, runs: Iterable[_Run], used: float) -> list[float]:
+def _run_scores(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimeline], used: float) -> list[float]:
     """Return the score of each run with rated champions: their mean Elo over the last quarter of the run."""
     scores = []
     for run in runs:
-        rated = [(at, pool.elo.get(participant(digest, family.config))) for at, digest in run.line]
+        rated = [(at, pool.elo.get(rated_player_name(digest, family.config))) for at, digest in run.line]
         timeline = [(at, elo) for at, elo in rated if elo is not None]
-        scores.append(run_score(timeline, run.start, run.start + used))
+        scores.append(final_mean_elo(timeline, run.start, run.start + used))
     return [score for score in scores if score is not None]
 
 
-def _earlier_scores(family: Family, group: RunGroup, pool: RatingPool, measure: Measure) -> list[list[float]]:
+def _earlier_group_scores(
+    family: ConfigFamily, group: RunGroup, pool: RatingPool, measure: Measure
+) -> list[list[float]]:
     """Return the scores of other completed groups of identical runs, which are used to estimate run-to-run variance."""
     scores = []
     for other_group in group_branches(family.branches).values():
-        for branches in _sides(other_group) if other_group.name not in {group.name, *family.populations} else ():
+        for branches in (
+            _split_control_runs(other_group) if other_group.name not in {group.name, *family.populations} else ()
+        ):
             if len(branches) > 1 and all(branch.status is BranchStatus.COMPLETED for branch in branches):
                 runs = [_branch_run(family, branch, measure) for branch in branches]
                 scores.append(_run_scores(family, pool, runs, min(run.end - run.start for run in runs)))
     return scores
 
 
-def _display_name(family: Family, digest: str) -> str:
+def _champion_display_name(family: ConfigFamily, digest: str) -> str:
     """Return the display name of a champion, such as `g12 of slow`."""
     model = _original_model(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"
 
 
-def _original_model(family: Family, digest: str) -> Model:
+def _original_model(family: ConfigFamily, digest: str) -> Model:
     """Return a champion's record from the branch that trained it, even if the parent has since adopted the model."""
     adopted_models = [branch.taken_over.model for branch in family.branches if branch.taken_over is not None]
     return next(

@@ -60,14 +60,14 @@ class Comparison(Struct, frozen=True):
     settles: str = ""
 
 
-class Spread(Struct, frozen=True):
+class RunVariation(Struct, frozen=True):
     """The variation between runs with identical settings: a standard deviation in Elo and its degrees of freedom."""
 
     elo: float = 0.0
     freedom: int = 0
 
 
-def value_at(line: Timeline[T], spent: float) -> T | None:
+def timeline_value_at(line: Timeline[T], spent: float) -> T | None:
     """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
     current = None
     for since, value in line:
@@ -77,18 +77,18 @@ def value_at(line: Timeline[T], spent: float) -> T | None:
     return current
 
 
-def run_score(line: Timeline[float], start: float, end: float) -> float | None:
+def final_mean_elo(line: Timeline[float], start: float, end: float) -> float | None:
     """Return the mean Elo of a run's champions over the last quarter of the run, or None if it had no champion then.
 
     `line` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to `end`.
     """
     since = end - SCORED_FRACTION * (end - start)
-    first = value_at(line, since)
+    first = timeline_value_at(line, since)
     steps = [(since, first)] if first is not None else []
     steps += [(at, elo) for at, elo in line if since < at < end]
     spans = [until - at for (at, _), (until, _) in pairwise([*steps, (end, 0.0)])]
     if not sum(spans):
-        return value_at(line, end)
+        return timeline_value_at(line, end)
     return fmean([elo for _, elo in steps], spans)
 
 
@@ -113,7 +113,7 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
         summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
         detectable_elo = (critical_z_value(SIGNIFICANCE_LEVEL) + critical_z_value(2 - 2 * POWER)) * stderr / 2
         advice = f"Playing 4 times as many games would detect a difference of {_round_up_to_ten(detectable_elo)} Elo."
-    return Comparison(difference, low, high, (1, 1), "champions", _verdict(low, high), summary, advice)
+    return Comparison(difference, low, high, (1, 1), "champions", _verdict_from_interval(low, high), summary, advice)
 
 
 def compare_settings(
@@ -121,8 +121,8 @@ def compare_settings(
 ) -> Comparison:
     """Test whether a branch's settings train better than its parent's, using several runs per side.
 
-    Each run is represented by one score (see `run_score`). `spent` describes the usage of each run, such as "40 GPU
-    hours".
+    Each run is represented by one score (see `final_mean_elo`). `spent` describes the usage of each run, such as "40
+    GPU hours".
 
     Without `earlier`, the result is Welch's interval. `earlier` holds one group of scores for each earlier experiment.
     The variance is then pooled over all groups, but is at least that of the compared runs, and two runs per side can be
@@ -144,7 +144,7 @@ def compare_settings(
         reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
         summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
-        error, freedom = _welch(runs, others)
+        error, freedom = _welch_standard_error(runs, others)
         if earlier_spread.freedom:
             error = max(error, pooled_spread.elo * math.sqrt(1 / counts[0] + 1 / counts[1]))
             freedom = pooled_spread.freedom
@@ -156,26 +156,26 @@ def compare_settings(
             direction, usage_text = "better" if low > 0 else "worse", f" after {spent}" if spent else ""
             details = f"{difference:+d} Elo{usage_text} ({low} to {high}; {run_counts_text})"
             summary = f'"{branch}" learns {direction} than its parent: {details}.'
-    verdict = _verdict(low, high)
+    verdict = _verdict_from_interval(low, high)
     advice = ""
     if verdict == "undecided" and pooled_spread.elo:
         suggested_runs = _next_run_count(min(counts))
-        spread = Spread(pooled_spread.elo, earlier_spread.freedom)
+        spread = RunVariation(pooled_spread.elo, earlier_spread.freedom)
         detectable_elo = _round_up_to_ten(detectable_difference(suggested_runs, spread))
         advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
         summary += f" {advice}"
     return Comparison(difference, low, high, counts, "settings", verdict, summary, advice)
 
 
-def pooled_spread_of(groups: Iterable[Runs]) -> Spread:
+def pooled_spread_of(groups: Iterable[Runs]) -> RunVariation:
     """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
     repeated_groups = [group for group in groups if len(group) > 1]
     freedom = sum(len(group) - 1 for group in repeated_groups)
     spread = math.sqrt(sum(map(_sum_of_squares, repeated_groups)) / freedom) if freedom else 0.0
-    return Spread(spread, freedom) if spread >= MIN_SPREAD else Spread()
+    return RunVariation(spread, freedom) if spread >= MIN_SPREAD else RunVariation()
 
 
-def detectable_difference(runs: int, spread: Spread) -> float:
+def detectable_difference(runs: int, spread: RunVariation) -> float:
     """Return the Elo difference that `runs` runs per side (at least 2) detect with 80 % power.
 
     `spread.freedom` is the degrees of freedom that earlier experiments contribute. If it is 0, Welch's interval is
@@ -210,7 +210,7 @@ def t_quantile(error: float, freedom: float) -> float:
     return math.sqrt(freedom) * math.tan(angle)
 
 
-def _welch(a: Runs, b: Runs) -> tuple[float, float]:
+def _welch_standard_error(a: Runs, b: Runs) -> tuple[float, float]:
     """Return the standard error of the difference between two means, and its Welch degrees of freedom."""
     n, m = len(a) - 1, len(b) - 1
     x, y = _sum_of_squares(a) / n / len(a), _sum_of_squares(b) / m / len(b)
@@ -223,7 +223,7 @@ def _sum_of_squares(runs: Runs) -> float:
     return sum((number - mean) ** 2 for number in runs)
 
 
-def _verdict(low: int, high: int) -> Literal["better", "worse", "undecided"]:
+def _verdict_from_interval(low: int, high: int) -> Literal["better", "worse", "undecided"]:
     return "better" if low > 0 else "worse" if high < 0 else "undecided"
 
 

@@ -21,16 +21,16 @@ from statemachine.types import Format
 CANDIDATE = "candidate"
 
 
-def try_weights(state: State) -> list[Command]:
+def start_weight_tests(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
     if state.cluster.feature_level < heuristics.LEVEL:
         return []
     return [command for key, config in state.configs().items() for command in _start_weights_match(state, key, config)]
 
 
-def evaluation_of(state: State, key: str, games: int) -> AddWork:
+def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
     """Build the work item in which a search candidate plays `games` games against the config's current weights."""
-    current_player = heuristics.player(heuristics.weights(state, key))
+    current_player = heuristics.weights_player_name(heuristics.selfplay_weights_digest(state, key))
     (item,) = next_evaluations(state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"])
     # Omit the seed, so that each evaluation derives its own seed from its name.
     params = {name: value for name, value in item.params.items() if name != "seed"}
@@ -39,15 +39,18 @@ def evaluation_of(state: State, key: str, games: int) -> AddWork:
 
 def _start_weights_match(state: State, key: str, config: GameConfig) -> list[Command]:
     files = [digest for _, digest in reversed(state.index.artifacts.get((HEURISTIC, key), ()))]
-    tests = [state.plans.get(heuristics.plan_name(digest)) for digest in files]
+    tests = [state.plans.get(heuristics.weights_test_name(digest)) for digest in files]
     running = any(test is not None and test.status is PlanStatus.RUNNING for test in tests)
     if not files or tests[0] is not None or running or not is_available(state, files[0]):
         return []
-    players = (heuristics.player(files[0]), heuristics.player(heuristics.weights(state, key)))
+    players = (
+        heuristics.weights_player_name(files[0]),
+        heuristics.weights_player_name(heuristics.selfplay_weights_digest(state, key)),
+    )
     gate = config.gate
     return [
         StartPlan(
-            plan=heuristics.plan_name(files[0]),
+            plan=heuristics.weights_test_name(files[0]),
             config=key,
             format=Format.SEQUENTIAL,
             players=players,

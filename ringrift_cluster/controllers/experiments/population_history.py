@@ -12,7 +12,7 @@ from statemachine.commands.populations import ROUNDS
 from statemachine.schema.populations import Population
 
 
-def history(population: Population) -> PopulationView:
+def round_history(population: Population) -> PopulationView:
     """Return all rounds, oldest first. A member keeps its initial settings until it is replaced."""
     vary = population.spec.vary
     settings = {entry.branch: varied_values(vary, entry.changes) for entry in population.spec.members}
@@ -41,7 +41,7 @@ def varied_values(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[s
     return {path: value if isinstance(value, str) else changes[path] for path, value in values.items()}
 
 
-def what_next(population: Population, *, running: bool, taken_over: bool) -> str:
+def describe_next_step(population: Population, *, running: bool, taken_over: bool) -> str:
     """Describe the next step of a population-based training run, or the action that the user can take."""
     if running:
         last_round = population.rounds[-1].number if population.rounds else 0
@@ -49,7 +49,7 @@ def what_next(population: Population, *, running: bool, taken_over: bool) -> str
         return f"The next round of matches starts after {hours * (last_round + 1) / ROUNDS:.3g} of {hours:g} GPU hours."
     if not population.is_over:
         return "The final round of matches will determine the strongest member."
-    strongest = history(population).strongest
+    strongest = round_history(population).strongest
     if not strongest:
         return "No member has promoted a champion of its own, or the matches between members were not played."
     if taken_over:

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from executors.text import numbers
-from ringrift_cluster.protocol.ranges import dimension, parse_range
+from ringrift_cluster.protocol.ranges import parse_range, range_to_dimension
 from statemachine.experiments.searches import validate_dimension
 from statemachine.types import Dimension
 
@@ -37,7 +37,7 @@ MAX_MAGNITUDE = 10**15
 DIGITS = 3
 
 
-class Replacement(NamedTuple):
+class MemberReplacement(NamedTuple):
     """The weakest branch, and the strongest branch whose copy replaces it."""
 
     weakest: str
@@ -53,7 +53,9 @@ def games_of_round(members: int) -> int:
     return 10 * math.ceil((55 * math.log2(max(members, 2)) - 20) / 10)
 
 
-def replacement(ratings: Mapping[str, tuple[float, float]], *, always: bool = False) -> Replacement | None:
+def choose_member_replacement(
+    ratings: Mapping[str, tuple[float, float]], *, always: bool = False
+) -> MemberReplacement | None:
     """Choose the member to replace and the member to copy. Return None if their ratings do not differ significantly.
 
     `ratings` holds each member's Elo and standard error, computed only from games between members. If `always` is true,
@@ -66,7 +68,7 @@ def replacement(ratings: Mapping[str, tuple[float, float]], *, always: bool = Fa
     # Ratings relative to their common mean have partly cancelling errors, so scale up the error of a difference.
     stderr = math.hypot(low_error, high_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
     if weakest != strongest and (always or high - low > critical_difference(len(ratings)) * stderr):
-        return Replacement(weakest, strongest)
+        return MemberReplacement(weakest, strongest)
     return None
 
 
@@ -91,7 +93,7 @@ def critical_difference(members: int) -> float:
     return high / math.sqrt(2)
 
 
-def varied_setting(name: str, text: str) -> Dimension:
+def parse_setting_range(name: str, text: str) -> Dimension:
     """Parse the range of a setting that a population varies. Raise ValueError if the range is invalid.
 
     Integer bounds define an integer range, so write 0.0..2.0 to include fractional values.
@@ -109,7 +111,7 @@ def varied_setting(name: str, text: str) -> Dimension:
                 low, high = parsed_range.low, parsed_range.high
                 raise ValueError(f"ambiguous range; use {low}.0..{high}.0 for fractions or {low}|{high} for a choice")
             parsed_range = replace(parsed_range, integer=True)
-        setting = dimension(name, parsed_range)
+        setting = range_to_dimension(name, parsed_range)
         if problem := validate_dimension(setting):
             raise ValueError(f"the setting {problem}")
         largest = max(abs(parsed_range.low), abs(parsed_range.high))
@@ -126,13 +128,13 @@ def initial_values(setting: Dimension, members: int, rng: Random) -> tuple[str, 
         choices = rng.sample(setting.choices, len(setting.choices))
         values = [choices[k % len(choices)] for k in range(members)]
     else:
-        scale = _Scale(setting)
+        scale = _RangeScale(setting)
         values = [scale.text(scale.number((k + rng.random()) / members)) for k in range(members)]
     rng.shuffle(values)
     return tuple(values)
 
 
-def vary(setting: Dimension, value: str, rng: Random) -> str:
+def mutate_setting_value(setting: Dimension, value: str, rng: Random) -> str:
     """Return a mutated value for a copied member, one step above or below the original `value`.
 
     A value on a logarithmic scale is doubled or halved. Other numbers move by 15 % of the range, and integers by at
@@ -142,13 +144,13 @@ def vary(setting: Dimension, value: str, rng: Random) -> str:
     if setting.choices:
         return rng.choice([choice for choice in setting.choices if choice != value])
     try:
-        number = float(numbers.value(value))
+        number = float(numbers.parse_finite_number(value))
     except ValueError:
         return initial_values(setting, 1, rng)[0]
-    return _Scale(setting).moved(number, rng.random() < 0.5)
+    return _RangeScale(setting).step_value(number, rng.random() < 0.5)
 
 
-class _Scale:
+class _RangeScale:
     """Maps a linear or logarithmic range to the interval from 0 to 1."""
 
     def __init__(self, setting: Dimension) -> None:
@@ -156,32 +158,32 @@ class _Scale:
         self.low, self.high = float(setting.low), float(setting.high)
         # Widen an integer range so that its bounds cover the same share as the other integers.
         margin = 0.5 if setting.integer else 0.0
-        self.start = self._transform(self.low - margin)
-        self.length = self._transform(self.high + margin) - self.start
+        self.start = self._to_scale_space(self.low - margin)
+        self.length = self._to_scale_space(self.high + margin) - self.start
 
-    def _transform(self, number: float) -> float:
+    def _to_scale_space(self, number: float) -> float:
         return math.log(number) if self.one.log else number
 
     def place(self, number: float) -> float:
-        return (self._transform(number) - self.start) / self.length
+        return (self._to_scale_space(number) - self.start) / self.length
 
     def number(self, position: float) -> float:
         transformed = self.start + position * self.length
-        return self.within(math.exp(transformed) if self.one.log else transformed)
+        return self.clamp_to_range(math.exp(transformed) if self.one.log else transformed)
 
-    def within(self, number: float) -> float:
+    def clamp_to_range(self, number: float) -> float:
         return min(max(number, self.low), self.high)
 
-    def moved(self, number: float, up: bool) -> str:
+    def step_value(self, number: float, up: bool) -> str:
         """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
-        number = self.within(number)
+        number = self.clamp_to_range(number)
         step = min(math.log(FACTOR) / self.length, MAX_STEP) if self.one.log else STEP
         position, first, last = map(self.place, (number, self.low, self.high))
         if (last - position if up else position - first) < step / 2:
             up = not up
         moved = self.number(position + step if up else position - step)
         if self.one.integer and round(moved) == round(number):
-            moved = self.within(number + 1 if up else number - 1)
+            moved = self.clamp_to_range(number + 1 if up else number - 1)
         return self.text(moved)
 
     def text(self, number: float) -> str:

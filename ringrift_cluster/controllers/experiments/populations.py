@@ -15,9 +15,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from ringrift_cluster.controllers.evaluation.pairings import group_games, participant
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group, rated_player_name
 from ringrift_cluster.controllers.experiments.branches import HOUR_MS
-from ringrift_cluster.controllers.experiments.population_rules import games_of_round, replacement, varied_setting, vary
+from ringrift_cluster.controllers.experiments.population_rules import (
+    choose_member_replacement,
+    games_of_round,
+    mutate_setting_value,
+    parse_setting_range,
+)
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.accounting import spending
@@ -27,7 +32,7 @@ from statemachine.commands.plans import StartPlan
 from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import rankings
 from statemachine.evaluation.progress import plan_results
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.populations import Population
@@ -50,16 +55,16 @@ def run_populations(state: State) -> list[Command]:
     return [command for population in state.populations.values() for command in _advance_population(state, population)]
 
 
-def members_of(state: State, population: Population) -> list[Branch]:
+def member_branches(state: State, population: Population) -> list[Branch]:
     return [state.branches[spec.branch] for spec in population.spec.members]
 
 
 def _advance_population(state: State, population: Population) -> list[Command]:
-    members = members_of(state, population)
+    members = member_branches(state, population)
     running = [entry for entry in members if entry.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
     # After all members have ended, a final round determines the strongest.
-    due_round = ROUNDS * spent_ms(state, members) // population.spec.machine_ms if running else ROUNDS
+    due_round = ROUNDS * total_machine_ms(state, members) // population.spec.machine_ms if running else ROUNDS
     if running and due_round >= ROUNDS:
         reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
         return [EndBranch(entry.branch, str(BranchStatus.COMPLETED), reason) for entry in running]
@@ -87,10 +92,10 @@ def _advance_population(state: State, population: Population) -> list[Command]:
 
 def _failed_members(state: State, population: Population) -> list[Branch]:
     """Return the members whose jobs failed, possibly because of their settings."""
-    return [member for member in members_of(state, population) if member.status is BranchStatus.FAILED]
+    return [member for member in member_branches(state, population) if member.status is BranchStatus.FAILED]
 
 
-def spent_ms(state: State, members: list[Branch]) -> int:
+def total_machine_ms(state: State, members: list[Branch]) -> int:
     """Return the total machine time that the members have used."""
     spent = spending.current_spending(state, [member.branch for member in members])
     return sum(spent[member.branch].machine_ms - member.start.machine_ms for member in members)
@@ -100,16 +105,16 @@ def _start_round(state: State, population: Population, number: int, members: lis
     """Start the matches of a round, or end the round immediately if all members have the same champion."""
     parent = population.spec.parent
     config = state.configs()[parent]
-    champions = {one.branch: queries.champion(state, one.branch) for one in members}
+    champions = {one.branch: queries.champion_digest(state, one.branch) for one in members}
     available = [one for one in members if is_available(state, champions[one.branch])]
-    players = tuple(participant(one, config) for one in dict.fromkeys(champions[one.branch] for one in available))
+    players = tuple(rated_player_name(one, config) for one in dict.fromkeys(champions[one.branch] for one in available))
     if len(players) < 2:
-        champion_trainers = [one for one in available if _trained_champion(state, one, champions[one.branch])]
+        champion_trainers = [one for one in available if _is_own_champion(state, one, champions[one.branch])]
         return EndRound(
             population.spec.population,
-            _build_round(state, population, number, {}, _failed_members(state, population), champion_trainers),
+            _build_round_result(state, population, number, {}, _failed_members(state, population), champion_trainers),
         )
-    group_size = group_games(config)
+    group_size = games_per_group(config)
     games = max(games_of_round(len(players)) // (len(players) - 1) // group_size, 1) * group_size
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
@@ -117,7 +122,7 @@ def _start_round(state: State, population: Population, number: int, members: lis
     return StartPlan(population.plan(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
 
 
-class _Rated(NamedTuple):
+class _RatedMember(NamedTuple):
     elo: float
     stderr: float
 
@@ -128,30 +133,30 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
         return Round(number)
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
     table = ConfigResults("", tuple(plan_results(state, plan.spec.plan).values()), {})
-    rated = {one.participant: _Rated(one.elo, one.stderr) for one in rankings(table)}
+    rated = {one.participant: _RatedMember(one.elo, one.stderr) for one in rankings(table)}
     mean = sum(one.elo for one in rated.values()) / len(rated)
-    members = [one for one in members_of(state, population) if one.status not in EXCLUDED_STATUSES]
-    member_players = [(one, player) for one in members if (player := _player(state, one, rated))]
+    members = [one for one in member_branches(state, population) if one.status not in EXCLUDED_STATUSES]
+    member_players = [(one, player) for one in members if (player := _member_player(state, one, rated))]
     # If members share a champion, prefer the member that trained it, because its settings produced that model.
-    member_players.sort(key=lambda one: not _trained_champion(state, one[0], model_of(one[1])))
+    member_players.sort(key=lambda one: not _is_own_champion(state, one[0], participant_model_digest(one[1])))
     elo = {one.branch: (round(rated[player].elo - mean), round(rated[player].stderr)) for one, player in member_players}
     failed = _failed_members(state, population)
-    selection = replacement(rated, always=bool(failed))
+    selection = choose_member_replacement(rated, always=bool(failed))
     # Unplayed matches may split the members into two groups that cannot be compared.
     if selection is None or any(not one.player for one in plan.forfeits):
         return Round(number, elo)
     weak = failed or [one for one, player in member_players if player == selection.weakest]
-    return _build_round(
+    return _build_round_result(
         state, population, number, elo, weak, [one for one, player in member_players if player == selection.strongest]
     )
 
 
-def _trained_champion(state: State, member: Branch, champion: str) -> bool:
+def _is_own_champion(state: State, member: Branch, champion: str) -> bool:
     """Return whether a member trained this champion itself instead of inheriting it."""
     return state.models[champion].config == member.branch
 
 
-def _build_round(
+def _build_round_result(
     state: State,
     population: Population,
     number: int,
@@ -169,20 +174,20 @@ def _build_round(
         return Round(number, elo)
     # Replace the weak member that has trained for the longest time since it was started or last replaced.
     weakest, strongest = min(weak, key=lambda member: max(member.since, member.seq)), strong[0]
-    changes = _mutated_changes(state, population, strongest, Random(f"{population.spec.seed} {number}"))
+    changes = _mutated_overrides(state, population, strongest, Random(f"{population.spec.seed} {number}"))
     return Round(number, elo, weakest.branch, strongest.branch, changes)
 
 
-def _player(state: State, member: Branch, rated: Mapping[str, object]) -> str:
+def _member_player(state: State, member: Branch, rated: Mapping[str, object]) -> str:
     """Return the player that represented a member in a round. The member may have promoted a newer champion since."""
     own_champions = (
-        digest for digest in queries.champions(state, member.branch) if state.models[digest].seq > member.since
+        digest for digest in queries.champion_history(state, member.branch) if state.models[digest].seq > member.since
     )
-    players = {model_of(player): player for player in rated}
+    players = {participant_model_digest(player): player for player in rated}
     return next((players[digest] for digest in (*own_champions, member.model) if digest in players), "")
 
 
-def _mutated_changes(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
+def _mutated_overrides(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
     """Return the strongest member's overrides, with each varied setting mutated by one step."""
     parent = population.spec.parent
     config = state.settings[f"config/{parent}"].value
@@ -191,7 +196,7 @@ def _mutated_changes(state: State, population: Population, strongest: Branch, rn
         for path, text in population.spec.vary.items():
             changes[path] = _mutate_value(path, text, changes[path], rng)
         try:
-            branch_settings.settings_of(parent, config, changes)
+            branch_settings.branch_settings(parent, config, changes)
         except ValueError:
             continue
         return changes
@@ -202,5 +207,5 @@ def _mutate_value(path: str, text: str, value: str, rng: Random) -> str:
     """Mutate a JSON-encoded setting and preserve its JSON type. Job parameters are encoded as strings."""
     old = msgspec.json.decode(value)
     is_text = isinstance(old, str)
-    new = vary(varied_setting(path, text), old if is_text else value, rng)
+    new = mutate_setting_value(parse_setting_range(path, text), old if is_text else value, rng)
     return msgspec.json.encode(new).decode() if is_text else new

@@ -12,9 +12,14 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.engines import heuristic_weights
-from executors.jobs.search_messages import Candidates, Question, join, split
+from executors.jobs.search_messages import (
+    CandidatesRequest,
+    CandidatesResponse,
+    decode_message_chunks,
+    encode_message_chunks,
+)
 from executors.text import numbers
-from ringrift_cluster.controllers.work_defaults import complete
+from ringrift_cluster.controllers.work_defaults import apply_work_defaults
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
@@ -51,7 +56,11 @@ def run_searches(state: State) -> list[Command]:
                 state, search, SearchStatus.COMPLETED, f"the target value {search.spec.target} was reached"
             )
         else:
-            commands += _evaluate(state, search) if is_open(search) else _next_generation(state, search)
+            commands += (
+                _evaluate_candidates(state, search)
+                if generation_needs_results(search)
+                else _next_generation(state, search)
+            )
     return commands
 
 
@@ -59,35 +68,35 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     """End a search. A search for heuristic weights first writes its best candidate to a file for testing."""
     evaluation = search.spec.evaluation
     if search.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
-        return [_end_command(search, status, reason)]
-    name = file_item(search.spec.search)
+        return [_end_search_command(search, status, reason)]
+    name = weights_export_item_name(search.spec.search)
     item = state.work.get(name)
     if item is None:
-        text = heuristic_weights.encode(parameters_by_name(search.spec, search.best.candidate))
+        text = heuristic_weights.encode_weights(parameters_by_name(search.spec, search.best.candidate))
         params = {heuristic_weights.FILE: text}
         return [AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_end_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
-    return [_end_command(search, status, reason)]
+        return [_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+    return [_end_search_command(search, status, reason)]
 
 
-def file_item(search: str) -> str:
+def weights_export_item_name(search: str) -> str:
     """Return the name of the work item that writes a search's best heuristic weights to a file."""
     return f"search/{search}/{heuristic_weights.FILE}"
 
 
-def _end_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
+def _end_search_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
     return EndSearch(search.spec.search, status, reason[:MAX_REASON])
 
 
-def is_open(search: Search) -> bool:
+def generation_needs_results(search: Search) -> bool:
     """Return whether the current generation still needs evaluation results."""
     return sum(map(bool, search.values)) < len(search.values) - search.spec.spare
 
 
-def _evaluate(state: State, progress: Search) -> list[Command]:
+def _evaluate_candidates(state: State, progress: Search) -> list[Command]:
     search = progress.spec
     if search.evaluation is None:
         return []
@@ -99,7 +108,7 @@ def _evaluate(state: State, progress: Search) -> list[Command]:
         item = state.work.get(name)
         if item is None:
             params = evaluation_params(search.evaluation, parameters_by_name(search, progress.candidates[number]))
-            commands.append(complete(state, replace(search.evaluation, work=name, params=params)))
+            commands.append(apply_work_defaults(state, replace(search.evaluation, work=name, params=params)))
         elif item.status not in OPEN_WORK:
             value, failure = measured_value(item, search.measure)
             commands.append(TellCandidate(search.search, progress.generation, number, value, failure, source=name))
@@ -110,7 +119,7 @@ def evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[st
     """Return the parameters of the work item that evaluates a candidate."""
     if not _evaluates_player(evaluation):
         return evaluation.params | candidate
-    text = heuristic_weights.encode(candidate)
+    text = heuristic_weights.encode_weights(candidate)
     return {name: text if value == WEIGHTS else value for name, value in evaluation.params.items()}
 
 
@@ -128,7 +137,7 @@ def measured_value(item: Work, measure: str) -> tuple[str, str]:
         return "", f"{item.work} did not report the metric {measure!r}; it reported {reported_names}"[:MAX_REASON]
     text = str(metrics[measure])
     try:
-        return repr(float(numbers.value(text, percent=True))), ""
+        return repr(float(numbers.parse_finite_number(text, percent=True))), ""
     except ValueError as error:
         remedy = f"change the program's output, or `summary` in template {item.spec.template}"
         return "", f"{item.work} reported {measure} = {text[:40]!r}, which {error}; {remedy}"[:MAX_REASON]
@@ -144,26 +153,32 @@ def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
 def _next_generation(state: State, progress: Search) -> list[Command]:
     """End a search, or run its optimizer to generate the next generation of candidates."""
     search = progress.spec
-    if outcome := verdict(progress):
+    if outcome := search_outcome(progress):
         return _finish_search(state, progress, *outcome)
     name = f"search/{search.search}/{progress.generation + 1}/ask"
     item = state.work.get(name)
     if item is None:
-        optimizer_input = Question(
+        optimizer_input = CandidatesRequest(
             replace(search, evaluation=None), progress.generation + 1, progress.optimizer, progress.values
         )
         optimizer_item = AddWork(
-            work=name, work_type="search", template=TEMPLATE, priority=OPTIMIZER_PRIORITY, params=split(optimizer_input)
+            work=name,
+            work_type="search",
+            template=TEMPLATE,
+            priority=OPTIMIZER_PRIORITY,
+            params=encode_message_chunks(optimizer_input),
         )
-        return [optimizer_item] if state.template(TEMPLATE) else [_template(), optimizer_item]
+        return [optimizer_item] if state.template(TEMPLATE) else [_template_setting_command(), optimizer_item]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_end_command(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+        return [_end_search_command(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
     try:
-        optimizer_output = join(item.metrics, Candidates)
+        optimizer_output = decode_message_chunks(item.metrics, CandidatesResponse)
     except msgspec.MsgspecError as error:
-        return [_end_command(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")]
+        return [
+            _end_search_command(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")
+        ]
     if optimizer_output.over:
         return _finish_search(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
     return [
@@ -171,7 +186,7 @@ def _next_generation(state: State, progress: Search) -> list[Command]:
     ]
 
 
-def verdict(progress: Search) -> tuple[SearchStatus, str] | None:
+def search_outcome(progress: Search) -> tuple[SearchStatus, str] | None:
     """Return the final status and reason if a search ends after its current generation, otherwise None."""
     search, best = progress.spec, progress.best
     failed = progress.values.count(FAILED)
@@ -191,7 +206,7 @@ def _target_reached(search: StartSearch, value: str) -> bool:
     return bool(search.target) and not is_better(search, search.target, value)
 
 
-def _template() -> ChangeSetting:
+def _template_setting_command() -> ChangeSetting:
     argv = ("{python}", "-m", "executors.workloads.cma_es")
     value = Template(argv=argv, require_counts=("candidates",))
     return ChangeSetting(f"template/{TEMPLATE}", settings_codec.encode(value), expected_version=0, by="searches")

@@ -27,7 +27,7 @@ def stop_hung_jobs(state: State) -> list[Command]:
     """
     commands: list[Command] = []
     # With very many jobs, each pass examines only a subset of the nodes. A hung job is still found in a later pass.
-    subset_count = 1 + state.index.live_total // MAX_EXAMINED
+    subset_count = 1 + state.index.total_live_jobs // MAX_EXAMINED
     subset = state.now_ms // ROTATION_INTERVAL_MS % subset_count
     for job_names in islice(state.index.live_jobs.values(), subset, None, subset_count):
         for name in job_names:

@@ -25,7 +25,9 @@ from statemachine.types import Beat
 T = TypeVar("T")
 
 
-def batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int, max_bytes: int) -> Iterator[list[T]]:
+def split_into_batches(
+    items: Iterable[T], size_of: Callable[[T], int], max_items: int, max_bytes: int
+) -> Iterator[list[T]]:
     """Split items into batches of at most `most` items and `most_bytes` bytes. An oversized item gets its own batch."""
     batch: list[T] = []
     free_bytes = max_bytes
@@ -82,7 +84,7 @@ class HeartbeatCollector:
         pending = self._waiting.get(beat.peer)
         if pending is None or pending.beat.incarnation != beat.incarnation:
             if pending is not None:
-                _fail(
+                _fail_pending_heartbeat(
                     pending,
                     Refused(Code.STALE_INCARNATION, f"a newer process of node {beat.peer!r} has replaced this one"),
                 )
@@ -109,40 +111,42 @@ class HeartbeatCollector:
         while True:
             await self._wake.wait()
             start_s = self._now()
-            await self._flush()
+            await self._flush_heartbeats()
             await asyncio.sleep(max(self._every_s - (self._now() - start_s), 0.0))
 
-    async def _flush(self) -> None:
+    async def _flush_heartbeats(self) -> None:
         self._wake.clear()
         waiting, self._waiting = self._waiting, {}
         fresh: list[_PendingHeartbeat] = []
         for pending in waiting.values():
             if self._now() - pending.since_s > STALE_S:
-                _fail(
+                _fail_pending_heartbeat(
                     pending, NoLeader(f"no leader accepted the heartbeat of {pending.beat.peer!r} within {STALE_S:g} s")
                 )
             else:
                 fresh.append(pending)
-        for batch in batches(fresh, lambda pending: len(msgspec.msgpack.encode(pending.beat)), MAX_BEATS, MAX_BYTES):
-            await self._propose(batch)
+        for batch in split_into_batches(
+            fresh, lambda pending: len(msgspec.msgpack.encode(pending.beat)), MAX_BEATS, MAX_BYTES
+        ):
+            await self._propose_batch(batch)
 
-    async def _propose(self, batch: list[_PendingHeartbeat]) -> None:
+    async def _propose_batch(self, batch: list[_PendingHeartbeat]) -> None:
         command = encode_command(RecordHeartbeats(tuple(pending.beat for pending in batch)))
         try:
             proposed = await self._replica.propose([command], timeout_s=STALE_S)
         except ReplicaError as error:
             for pending in batch:
-                _fail(pending, error)
+                _fail_pending_heartbeat(pending, error)
             return
         result = proposed.results[0]
         rejections: dict[str, str] = result.value if isinstance(result, Done) else {}
         for pending in batch:
             code = rejections.get(pending.beat.peer)
             if not isinstance(result, Done):
-                _fail(pending, Refused(Code(result.code), result.detail))
+                _fail_pending_heartbeat(pending, Refused(Code(result.code), result.detail))
             elif code is not None:
                 message = f"the heartbeat of {pending.beat.peer!r} was rejected; the node must join the cluster again"
-                _fail(pending, Refused(Code(code), message))
+                _fail_pending_heartbeat(pending, Refused(Code(code), message))
             else:
                 for future in pending.answers:
                     if not future.done():
@@ -160,7 +164,7 @@ def _validate_heartbeat(beat: Beat) -> None:
         raise Refused(Code.INVALID, f"cannot encode the heartbeat of {beat.peer!r} for the Raft log: {error}") from None
 
 
-def _fail(pending: _PendingHeartbeat, error: Exception) -> None:
+def _fail_pending_heartbeat(pending: _PendingHeartbeat, error: Exception) -> None:
     for future in pending.answers:
         if not future.done():
             future.set_exception(error)

@@ -20,7 +20,7 @@ INDIRECT_PROBERS = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Suspect:
+class SuspectNode:
     peer: str
     incarnation: int
     address: str
@@ -28,7 +28,7 @@ class Suspect:
     helpers: tuple[tuple[str, str], ...]
 
 
-def suspects(state: State, leader: str) -> list[Suspect]:
+def suspects_to_probe(state: State, leader: str) -> list[SuspectNode]:
     """Return the suspect nodes that are due for a probe and have an address.
 
     A probe is due once `suspect_after_ms` or half of `dead_after_ms`, whichever is shorter, has passed since the node's
@@ -56,4 +56,4 @@ def suspects(state: State, leader: str) -> list[Suspect]:
 
         return tuple(nsmallest(INDIRECT_PROBERS, probers, key=rank))
 
-    return [Suspect(peer.peer, peer.incarnation, peer.address, helpers(peer.peer)) for peer in overdue]
+    return [SuspectNode(peer.peer, peer.incarnation, peer.address, helpers(peer.peer)) for peer in overdue]

@@ -12,10 +12,10 @@ from itertools import count
 from ringrift_cluster.controllers.evaluation.gauntlets import (
     GAUNTLET_FINISHED_REASON,
     advance_gauntlet,
+    build_gating_match_command,
     conclude_without_verdict,
-    new_test,
 )
-from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms, obsolete_evaluations, participant
+from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms, obsolete_evaluations, rated_player_name
 from ringrift_cluster.controllers.training.validation import validation_failure
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
@@ -24,7 +24,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.gauntlets import regression_check_for
-from statemachine.models.registry import failed_tests_of, model_of
+from statemachine.models.registry import failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -44,12 +44,14 @@ def run_gauntlets(state: State) -> list[Command]:
     for key, config in state.configs().items():
         regression_check = _regression_check_name(state, key)
         tests = [
-            test for test in open_tests(state, key, GauntletStatus.RUNNING) if test.spec.gauntlet != regression_check
+            test
+            for test in open_gating_matches(state, key, GauntletStatus.RUNNING)
+            if test.spec.gauntlet != regression_check
         ]
         for test in tests:
-            commands += _continue_test(state, config, test)
+            commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
-            commands += _start_test(state, key, config)
+            commands += _start_gating_match(state, key, config)
     for item, test in obsolete_evaluations(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
@@ -57,7 +59,7 @@ def run_gauntlets(state: State) -> list[Command]:
     return commands
 
 
-def open_tests(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
+def open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
     """Return a config's gating matches with the given status (running or inconclusive), in start order."""
     tests = (state.gauntlets[name] for name in state.index.open_tests.get(key, ()))
     return [test for test in tests if test.status is status]
@@ -65,36 +67,36 @@ def open_tests(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]
 
 def _regression_check_name(state: State, key: str) -> str:
     """Return the name of the champion's regression check, which the `watch` controller manages."""
-    champion = state.models.get(queries.champion(state, key))
+    champion = state.models.get(queries.champion_digest(state, key))
     watch = regression_check_for(state, champion) if champion else None
     return watch[0] if watch else ""
 
 
 def untested_candidates(state: State, key: str) -> list[str]:
     """Return a config's candidate models that have not had a gating match yet, oldest first."""
-    waiting = [digest for digest in queries.candidates(state, key) if not failed_tests_of(state.models[digest])]
+    waiting = [digest for digest in queries.candidate_digests(state, key) if not failed_tests_of(state.models[digest])]
     if state.cluster.feature_level < 2 or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
-    undecided = _inconclusive_tests(state, key)
+    undecided = _inconclusive_gating_matches(state, key)
     return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
 
 
-def _inconclusive_tests(state: State, key: str) -> dict[str, Gauntlet]:
+def _inconclusive_gating_matches(state: State, key: str) -> dict[str, Gauntlet]:
     """Return the latest inconclusive gating match of each candidate that reached the game limit without a decision."""
     config = state.config(key)
     min_games = config.gate.floor_games if config else 0
     return {
         test.spec.candidate: test
-        for test in open_tests(state, key, GauntletStatus.INCONCLUSIVE)
-        if test.spec.floor_games >= min_games and model_of(test.spec.opponent)
+        for test in open_gating_matches(state, key, GauntletStatus.INCONCLUSIVE)
+        if test.spec.floor_games >= min_games and participant_model_digest(test.spec.opponent)
     }
 
 
-def _retests(state: State, key: str, config: GameConfig) -> list[str]:
+def _candidates_to_retest(state: State, key: str, config: GameConfig) -> list[str]:
     """Return the candidates whose failed gating match is due for a retry, newest first."""
     changed_at = changed_at_ms(state, key, config)
     due = []
-    for digest in reversed(queries.candidates(state, key)):
+    for digest in reversed(queries.candidate_digests(state, key)):
         failed = failed_tests_of(state.models[digest])
         if failed is None or not is_available(state, digest):
             continue
@@ -104,42 +106,44 @@ def _retests(state: State, key: str, config: GameConfig) -> list[str]:
     return due
 
 
-def _start_test(state: State, key: str, config: GameConfig) -> list[Command]:
+def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Command]:
     """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
-    candidates = queries.candidates(state, key)
+    candidates = queries.candidate_digests(state, key)
     validated = [digest for digest in candidates if validation_failure(state, key, config, digest) == ""]
     if not validated:
         return []
-    champion = queries.champion(state, key)
+    champion = queries.champion_digest(state, key)
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
         return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
     if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
-        return [_new_test(state, key, config, untested[0], champion)]
-    undecided = _inconclusive_tests(state, key) if state.cluster.feature_level >= 2 else {}
+        return [_build_gating_match(state, key, config, untested[0], champion)]
+    undecided = _inconclusive_gating_matches(state, key) if state.cluster.feature_level >= 2 else {}
     for digest in reversed(validated):
         test = undecided.get(digest)
         if test is not None and is_available(state, digest):
-            if test.spec.opponent != participant(champion, config) or _template_changed(state, config, test):
-                return [_new_test(state, key, config, digest, champion)]
+            if test.spec.opponent != rated_player_name(champion, config) or _template_changed(state, config, test):
+                return [_build_gating_match(state, key, config, digest, champion)]
             return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
-    due = [digest for digest in _retests(state, key, config) if digest in validated]
-    return [_new_test(state, key, config, due[0], champion)] if due else []
+    due = [digest for digest in _candidates_to_retest(state, key, config) if digest in validated]
+    return [_build_gating_match(state, key, config, due[0], champion)] if due else []
 
 
-def _new_test(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> StartGauntlet:
+def _build_gating_match(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> StartGauntlet:
     stem = f"gauntlet-{key}-g{state.models[candidate].generation}-{candidate[:8]}-{champion[:8]}"
     # A superseded gating match is repeated under a new name.
     names = (f"{stem}-t{number}" for number in count())
     name = next(name for name in names if name not in state.gauntlets)
-    return new_test(config.gate, name, key, candidate, participant(champion, config), config.gate.cap_games)
+    return build_gating_match_command(
+        config.gate, name, key, candidate, rated_player_name(champion, config), config.gate.cap_games
+    )
 
 
-def _continue_test(state: State, config: GameConfig, test: Gauntlet) -> list[Command]:
+def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> list[Command]:
     spec = test.spec
-    champion = queries.champion(state, spec.config)
-    against_champion = spec.opponent == participant(champion, config)
-    if model_of(spec.opponent) and not against_champion and _is_outdated(state, test, champion):
+    champion = queries.champion_digest(state, spec.config)
+    against_champion = spec.opponent == rated_player_name(champion, config)
+    if participant_model_digest(spec.opponent) and not against_champion and _is_match_outdated(state, test, champion):
         note = "the champion or its evaluation harness changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     if against_champion and _template_changed(state, config, test):
@@ -162,9 +166,9 @@ def _template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
     return template is not None and template.at_ms > test.started_at_ms
 
 
-def _is_outdated(state: State, test: Gauntlet, champion: str) -> bool:
+def _is_match_outdated(state: State, test: Gauntlet, champion: str) -> bool:
     """Return whether the champion or its harness has changed since a gating match started."""
-    if state.cluster.feature_level < 2 or model_of(test.spec.opponent) == champion:
+    if state.cluster.feature_level < 2 or participant_model_digest(test.spec.opponent) == champion:
         return True
     model = state.models.get(champion)
     return model is None or model.promoted_at_ms > test.started_at_ms

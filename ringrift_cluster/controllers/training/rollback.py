@@ -8,14 +8,18 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.gauntlets import advance_gauntlet, conclude_without_verdict, new_test
-from ringrift_cluster.controllers.evaluation.pairings import participant
+from ringrift_cluster.controllers.evaluation.gauntlets import (
+    advance_gauntlet,
+    build_gating_match_command,
+    conclude_without_verdict,
+)
+from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
 from statemachine.evaluation.gauntlets import regression_check_for
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
@@ -23,39 +27,44 @@ from statemachine.state import State
 from statemachine.tallies import wins_draws_losses
 
 
-def watch_champions(state: State) -> list[Command]:
+def check_champion_regressions(state: State) -> list[Command]:
     """Play each new champion against its predecessor, and roll back if the predecessor is stronger."""
     if state.cluster.feature_level < 2:
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():
-        champion = state.models.get(queries.champion(state, key))
+        champion = state.models.get(queries.champion_digest(state, key))
         watch = regression_check_for(state, champion) if champion and config.enabled else None
         if champion is None or watch is None or champion.config != key:
             continue
         name, predecessor = watch
         test = state.gauntlets.get(name)
         if test is None:
-            if config.gate.watch_games and [model_of(predecessor)] == queries.champions(state, key)[1:2]:
-                commands += _start_check(state, config, champion, name, predecessor)
+            if (
+                config.gate.watch_games
+                and [participant_model_digest(predecessor)] == queries.champion_history(state, key)[1:2]
+            ):
+                commands += _start_regression_check(state, config, champion, name, predecessor)
         elif test.status is GauntletStatus.RUNNING:
-            commands += _continue_check(state, config, test, predecessor)
+            commands += _advance_regression_check(state, config, test, predecessor)
         elif test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
-            commands += _roll_back(state, champion, test, model_of(predecessor))
+            commands += _roll_back(state, champion, test, participant_model_digest(predecessor))
     return commands
 
 
-def _start_check(state: State, config: GameConfig, champion: Model, name: str, predecessor: str) -> list[Command]:
-    if not is_available(state, champion.digest) or not is_available(state, model_of(predecessor)):
+def _start_regression_check(
+    state: State, config: GameConfig, champion: Model, name: str, predecessor: str
+) -> list[Command]:
+    if not is_available(state, champion.digest) or not is_available(state, participant_model_digest(predecessor)):
         return []
     gate = config.gate
-    test = new_test(gate, name, champion.config, champion.digest, predecessor, gate.watch_games)
+    test = build_gating_match_command(gate, name, champion.config, champion.digest, predecessor, gate.watch_games)
     # H0: the new champion is weaker. H1: it is as strong as its predecessor.
     return [replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)]
 
 
-def _continue_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
-    if predecessor != participant(model_of(predecessor), config):
+def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
+    if predecessor != rated_player_name(participant_model_digest(predecessor), config):
         return [
             conclude_without_verdict(
                 test, GauntletStatus.SUPERSEDED, "the evaluation harness changed during the regression check"

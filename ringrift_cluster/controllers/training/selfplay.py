@@ -14,27 +14,27 @@ from collections.abc import Mapping
 from executors.jobs.templates import seed_for_work
 from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_defaults import with_default_inputs
-from ringrift_cluster.controllers.work_items import models_read, next_name, params_at, work_item
+from ringrift_cluster.controllers.work_items import build_stage_item, models_in_use, next_item_name, scheduled_params_at
 from ringrift_cluster.scheduler.node_cache import NodeCache, node_cache_for
 from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.elo import target_reached
+from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Selfplay
 from statemachine.state import State
 from statemachine.types import Input, Needs
 from statemachine.work import availability
-from statemachine.work.window import totals_with_shared_games, window
+from statemachine.work.window import select_training_window, totals_with_shared_games
 
 
 def queue_selfplay(state: State) -> list[Command]:
     """Queue self-play work items until each config reaches its target queue depth or the limit on pending items."""
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
-    champions = {key: champion for key in enabled if (champion := queries.champion(state, key))}
+    champions = {key: champion for key in enabled if (champion := queries.champion_digest(state, key))}
     nodes = node_cache_for(state)
     nodes.refresh(state)
     targets = _target_queue_depths(state, {key: config for key, config in enabled.items() if key in champions}, nodes)
@@ -43,7 +43,7 @@ def queue_selfplay(state: State) -> list[Command]:
     for key, config in enabled.items():
         if key in champions:
             commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
-        elif not any(may_be_first(state, key, digest) for digest in queries.candidates(state, key)):
+        elif not any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
             commands += _queue_initial_model(state, key, config)
     return commands
 
@@ -72,7 +72,7 @@ def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes:
     configs_by_needs: dict[Needs, dict[str, GameConfig]] = {}
     for key, config in configs.items():
         if config.selfplay.stock:
-            configs_by_needs.setdefault(state.needs_of(config.selfplay.stage), {})[key] = config
+            configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
     games_per_job = _mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
@@ -83,11 +83,11 @@ def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes:
         total = sum(config.selfplay.stock for config in group.values())
         if needs.gpus or any(config.selfplay.job_ms for config in group.values()):
             total = max(total, nodes.target_jobs(state, needs) + len(group))
-        targets |= divide(total, {key: nodes.share[key] for key in group}, limits)
+        targets |= divide_by_share(total, {key: nodes.share[key] for key in group}, limits)
     return targets
 
 
-def divide(total: int, shares: Mapping[str, float], limits: Mapping[str, float]) -> dict[str, int]:
+def divide_by_share(total: int, shares: Mapping[str, float], limits: Mapping[str, float]) -> dict[str, int]:
     """Divide `total` items among configs by share, at least 1 each. A config's excess over its limit goes to the
     others.
     """
@@ -120,45 +120,45 @@ def _job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float)
     failing = failing_selfplay(state, key)
     if failing is not None:
         return int(state.now_ms >= failing.retry_at_ms)
-    if target_reached(state, key):
+    if target_reached_reason(state, key):
         return 0
     if not selfplay.ahead_games:
         return math.inf
     totals = totals_with_shared_games(state, key)
-    unused = totals.new_games if totals else 0
-    if not window(state, key, 1, there=True):
+    unused = totals.untrained_game_count if totals else 0
+    if not select_training_window(state, key, 1, there=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         unused = 0
     return max(math.ceil((selfplay.ahead_games - unused) / games_per_job), 0)
 
 
 def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Command]:
-    name = next_name(state, f"initial-{key}")
+    name = next_item_name(state, f"initial-{key}")
     if name is None:
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
     params = {"seed": str(seed_for_work(f"{name}-{len(state.index.models.get(key, ()))}"))}
-    return [work_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
+    return [build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
 
 
 def _refill_queue(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
     selfplay = config.selfplay
     group = state.index.group("selfplay", key)
     lost = _items_with_lost_inputs(state, key, champion)
-    pending = state.index.open_items("selfplay", key, WorkStatus.PENDING) - len(lost)
+    pending = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - len(lost)
     # User-submitted items count only while they run, because a pending one may never be scheduled.
-    running = sum(state.index.open_items("selfplay", key, status) for status in LIVE_WORK)
+    running = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
     queue_depth = running + (group.made - len(lost) if group else 0)
     auto_sized = selfplay.job_ms and state.cluster.feature_level >= speeds.LEVEL
     missing = min(target - queue_depth, state.limits.pending_per_class - pending)
     totals = state.totals.get(key)
-    params = params_at(selfplay.params_by_games, totals.games_behind if totals else 0)
+    params = scheduled_params_at(selfplay.params_by_games, totals.champion_game_count if totals else 0)
     reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
     cancelled: list[Command] = [CancelWork(work=name, reason=reason) for name in lost]
     return cancelled + [
         with_default_inputs(
             state,
-            work_item(
+            build_stage_item(
                 # The sequence number increases with every item, so names are never reused.
                 f"selfplay-{key}-{state.cluster.seq + k + 1}",
                 "selfplay",
@@ -177,7 +177,7 @@ def _items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
-    unavailable = models_read(state, key, availability.is_unavailable) - {champion}
+    unavailable = models_in_use(state, key, availability.is_artifact_unavailable) - {champion}
     group = state.index.group("selfplay", key)
     if not unavailable or group is None:
         return []

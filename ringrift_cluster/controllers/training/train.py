@@ -19,21 +19,21 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from ringrift_cluster.controllers.evaluation.pairings import participant, record
+from ringrift_cluster.controllers.evaluation.pairings import head_to_head_score, rated_player_name
 from ringrift_cluster.controllers.training.promotion import untested_candidates
-from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
+    build_stage_item,
     dependency_failure,
     has_lost_input,
-    next_name,
+    next_item_name,
     numbered_items,
-    params_at,
+    scheduled_params_at,
     transitive_dependencies,
-    work_item,
 )
 from statemachine import queries
-from statemachine.artifacts.removals import training_chain
+from statemachine.artifacts.removals import training_with_preprocessing
 from statemachine.commands import FEATURE_LEVELS, Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
@@ -44,7 +44,7 @@ from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import availability
-from statemachine.work.window import games_inputs, totals_with_shared_games, window
+from statemachine.work.window import name_window_inputs, select_training_window, totals_with_shared_games
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
@@ -64,7 +64,7 @@ def queue_training(state: State) -> list[Command]:
             if current_item.work.startswith(f"training-{key}-"):
                 commands += _cancel_if_blocked(state, current_item)
             continue
-        if totals.new_games < config.training.games_between:
+        if totals.untrained_game_count < config.training.games_between:
             continue
         if len(untested_candidates(state, key)) < config.training.max_candidates:
             commands += _training_items(state, key, config, totals)
@@ -76,52 +76,52 @@ def _training_items(state: State, key: str, config: GameConfig, totals: Totals) 
     unavailable.
     """
     settings = config.training
-    name = _next_training(state, f"training-{key}-g{totals.generations + 1}")
+    name = _next_training_name(state, f"training-{key}-g{totals.generations + 1}")
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if name is None or not (parent := _parent_model(state, key, config)):
         return []
     commands: list[AddWork] = []
     previous_step = ""
     for step in config.steps:
-        commands.append(work_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=previous_step))
+        commands.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=previous_step))
         previous_step = f"{name}-{step.name}"
-    training = work_item(
+    training = build_stage_item(
         name,
         "training",
         key,
         settings.stage,
-        params={"games_seen": str(totals.games), **schedule(settings, totals)},
+        params={"games_seen": str(totals.games), **scheduled_training_params(settings, totals)},
         inputs=(Input(name="init", digest=parent),),
         unique=f"training/{key}",
         data_of=previous_step,
     )
     first, *later = (*commands, training)
-    reader = _with_window(state, first, window_games(settings, totals.games_behind))
+    reader = _attach_training_window(state, first, window_size_in_games(settings, totals.champion_game_count))
     return [reader, *later] if reader is not None else []
 
 
-def _with_window(state: State, item: AddWork, games: int) -> AddWork | None:
+def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork | None:
     """Return the work item with the training window as its inputs, or None if no node can serve any game files."""
-    files = window(state, item.config, games, there=True)
+    files = select_training_window(state, item.config, games, there=True)
     if not files:
         return None
     if len(files) > MAX_FILES and state.cluster.feature_level >= FEATURE_LEVELS[AddWork3]:
         return AddWork3(**structs.asdict(item), window_games=games)
-    inputs = games_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
+    inputs = name_window_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _next_training(state: State, stem: str) -> str | None:
+def _next_training_name(state: State, stem: str) -> str | None:
     """Return the name of the next training item, or None if it must wait.
 
     The delay after a failure is skipped if one of the failed item's input files has been removed.
     """
     earlier, (name,) = numbered_items(state, stem)
     if earlier and earlier[-1].status not in OPEN_WORK:
-        files = (digest for item in training_chain(state, earlier[-1]) for digest in item.reads)
+        files = (digest for item in training_with_preprocessing(state, earlier[-1]) for digest in item.reads)
         if any(digest not in state.artifacts for digest in files):
             return name
-    return next_name(state, stem)
+    return next_item_name(state, stem)
 
 
 def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
@@ -139,35 +139,39 @@ def _parent_model(state: State, key: str, config: GameConfig) -> str:
     This may be the champion itself, or a model that scored at least 50 % against it or has not played it. If no such
     model is available, return the newest available model, or "" if there is none.
     """
-    champion = queries.champion(state, key)
+    champion = queries.champion_digest(state, key)
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
     available = [digest for digest in queries.available_models(state, key) if state.models[digest].seq > since]
-    if champion and state.models[champion].config != key and not availability.is_unavailable(state, champion):
+    if champion and state.models[champion].config != key and not availability.is_artifact_unavailable(state, champion):
         available.append(champion)  # A new branch starts with its parent's champion.
     eligible = (
-        model for model in available if model == champion or not _is_weaker(state, key, config, model, champion)
+        model
+        for model in available
+        if model == champion or not _is_weaker_than_champion(state, key, config, model, champion)
     )
     return next(eligible, available[0] if available else "")
 
 
-def _is_weaker(state: State, key: str, config: GameConfig, digest: str, champion: str) -> bool:
+def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest: str, champion: str) -> bool:
     model = state.models[digest]
     if model.status is ModelStatus.FORMER and model.seq > state.models[champion].seq:
         return True  # The model was rolled back.
     if model.evidence is not None and model.evidence.kind == "validation":
         return True
-    half_points, games = record(state, key, participant(digest, config), participant(champion, config))
+    half_points, games = head_to_head_score(
+        state, key, rated_player_name(digest, config), rated_player_name(champion, config)
+    )
     if games:
         return half_points < games
     # A model that lost to an earlier champion is assumed to be weaker, and one that failed validation may be invalid.
     return model.status is ModelStatus.REJECTED or failed_validation(state, key, digest) is not None
 
 
-def schedule(rules: Training, totals: Totals) -> dict[str, str]:
+def scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:
     """Return the training parameters that depend on the number of games played and override the stage's values."""
     params = {}
     if rules.steps_per_thousand_games:
-        new_games = min(totals.new_games, BUCKET_CAPACITY * rules.games_between)
+        new_games = min(totals.untrained_game_count, BUCKET_CAPACITY * rules.games_between)
         params["steps"] = str(max(1, new_games * rules.steps_per_thousand_games // 1_000))
-    return params | params_at(rules.params_by_games, totals.games_behind)
+    return params | scheduled_params_at(rules.params_by_games, totals.champion_game_count)

@@ -21,10 +21,10 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     changed_at_ms,
+    head_to_head_score,
     is_on_unreachable_node,
     next_evaluations,
-    participant,
-    record,
+    rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_available
 from statemachine import queries
@@ -32,7 +32,7 @@ from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.validations import failed_validation, validations
+from statemachine.evaluation.validations import failed_validation, validation_items
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -48,7 +48,7 @@ MAX_REASON = 500
 REPLACED = "the node became unreachable, so the match was queued again for another node"
 
 
-class Finding(NamedTuple):
+class BaselineCheckResult(NamedTuple):
     """The outcome of a candidate model's baseline check."""
 
     #: Why the candidate failed the check: "" if it passed, or None if the outcome is not known yet.
@@ -61,18 +61,18 @@ def validate_models(state: State) -> list[Command]:
     """Queue the baseline checks of candidate models, and reject the candidates that fail."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        candidates = queries.candidates(state, key) if config.enabled else []
+        candidates = queries.candidate_digests(state, key) if config.enabled else []
         findings = {digest: _check_candidate(state, key, config, digest) for digest in candidates}
         commands += [
             RefuseModel(key, digest, finding.problem) for digest, finding in findings.items() if finding.problem
         ]
         players = {finding.player for finding in findings.values()}
-        for digest in filter(None, (*candidates, queries.champion(state, key) if candidates else "")):
-            rows, name = validations(state, key, digest)
+        for digest in filter(None, (*candidates, queries.champion_digest(state, key) if candidates else "")):
+            rows, name = validation_items(state, key, digest)
             commands += [CancelWork(row.work, LOST_INPUT_REASON) for row in rows if has_lost_input(state, row)]
             commands += [CancelWork(row.work, REPLACED) for row in rows[:-1] if row.status in OPEN_WORK]
             if digest in players and is_available(state, digest):
-                pairing = Pairing(key, participant(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
+                pairing = Pairing(key, rated_player_name(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
                 items = next_evaluations(state, pairing, [name])
                 commands += [replace(item, max_attempts=ATTEMPTS) for item in items]
     return commands
@@ -90,17 +90,19 @@ def may_be_first(state: State, key: str, digest: str) -> bool:
     )
 
 
-def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> Finding:
+def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
     if state.cluster.feature_level < 2 or not config.gate.baselines or not state.controller("validation").enabled:
-        return Finding("")
-    champion = queries.champion(state, key)
+        return BaselineCheckResult("")
+    champion = queries.champion_digest(state, key)
     if not champion and state.models[digest].work:
-        return Finding("")  # This is the untrained model that the config's `initial` stage has just created.
+        return BaselineCheckResult(
+            ""
+        )  # This is the untrained model that the config's `initial` stage has just created.
     baseline = config.gate.baselines[0]
-    half_points, games = record(state, key, participant(digest, config), baseline)
+    half_points, games = head_to_head_score(state, key, rated_player_name(digest, config), baseline)
     if games:
         champion_half_points, champion_games = (
-            record(state, key, participant(champion, config), baseline) if champion else (0, 0)
+            head_to_head_score(state, key, rated_player_name(champion, config), baseline) if champion else (0, 0)
         )
         # Reject only if the champion clearly beats the baseline, because early models are no better than random play.
         if half_points < games and 2 * champion_half_points >= 3 * champion_games > 0:
@@ -108,39 +110,41 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
                 f"the model scored {half_points / 2:g}/{games} against {baseline}; "
                 f"the champion scored {champion_half_points / 2:g}/{champion_games}"
             )
-            return Finding(text)
-        return Finding("")
-    items, _ = validations(state, key, digest)
+            return BaselineCheckResult(text)
+        return BaselineCheckResult("")
+    items, _ = validation_items(state, key, digest)
     if not items:
-        return Finding(None, digest)
+        return BaselineCheckResult(None, digest)
     last = items[-1]
     if last.status in OPEN_WORK:
-        return Finding(None, digest if is_on_unreachable_node(state, last) else "")
+        return BaselineCheckResult(None, digest if is_on_unreachable_node(state, last) else "")
     if last.status is not WorkStatus.FAILED or (champion and last.error_class not in MODEL_ERROR_CLASSES):
-        return Finding("")
+        return BaselineCheckResult("")
     since = changed_at_ms(state, key, config)
     failed = [item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= since]
     if not failed:
-        return Finding(None, digest)
+        return BaselineCheckResult(None, digest)
     if not champion:
-        return Finding(None, digest if state.now_ms >= next_retry_ms(failed) else "")
+        return BaselineCheckResult(None, digest if state.now_ms >= next_retry_ms(failed) else "")
     return _compare_with_champion(state, key, digest, failed, champion)
 
 
-def _compare_with_champion(state: State, key: str, digest: str, failed: list[Work], champion: str) -> Finding:
+def _compare_with_champion(
+    state: State, key: str, digest: str, failed: list[Work], champion: str
+) -> BaselineCheckResult:
     """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""
-    items = validations(state, key, champion)[0]
+    items = validation_items(state, key, champion)[0]
     later = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= failed[0].finished_at_ms]
     completed = next((item for item in later if item.status is WorkStatus.COMPLETED), None)
     if completed is not None:
         failed_again = failed[-1].finished_at_ms > completed.finished_at_ms
         return (
-            Finding(f"the model cannot play: {failed[-1].reason[:MAX_REASON]}")
+            BaselineCheckResult(f"the model cannot play: {failed[-1].reason[:MAX_REASON]}")
             if failed_again
-            else Finding(None, digest)
+            else BaselineCheckResult(None, digest)
         )
     if unfinished := [item for item in later if item.status in OPEN_WORK]:
-        return Finding(None, champion if is_on_unreachable_node(state, unfinished[-1]) else "")
+        return BaselineCheckResult(None, champion if is_on_unreachable_node(state, unfinished[-1]) else "")
     if later or not is_available(state, champion):
-        return Finding("")
-    return Finding(None, champion)
+        return BaselineCheckResult("")
+    return BaselineCheckResult(None, champion)

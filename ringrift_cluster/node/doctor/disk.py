@@ -12,8 +12,8 @@ from pathlib import Path
 
 import psutil
 
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.host import GIB, Disk
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.host import GIB, DiskSpace
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
@@ -42,9 +42,9 @@ MIN_FREE_INODES = 50_000
 MOVE_DATA_DIR_FIX = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
 
 
-def check_space(disk: Disk, floor: DiskFloor, place: str) -> DoctorCheck:
+def check_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> DoctorCheck:
     """Compare a disk's free space with the threshold below which a node accepts no jobs."""
-    if shortage := floor.shortage(disk.free_bytes, disk.total_bytes):
+    if shortage := floor.low_disk_message(disk.free_bytes, disk.total_bytes):
         fix = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"
         return DoctorCheck("disk", CheckStatus.FAILED, f"{place}: {shortage}", fix)
     detail = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"
@@ -55,8 +55,8 @@ def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
     """Test file operations in a temporary subdirectory of `directory`, and inspect its mount. This call blocks."""
     fs_type, options = find_mount(directory)
     place = f"{directory} ({fs_type})" if fs_type else str(directory)
-    checks = [*_try_operations(directory, place), *_mount_problems(place, fs_type, options, is_voter=is_voter)]
-    with contextlib.suppress(OSError):  # `_try_operations` has already reported an unusable directory.
+    checks = [*_try_file_operations(directory, place), *_mount_problems(place, fs_type, options, is_voter=is_voter)]
+    with contextlib.suppress(OSError):  # `_try_file_operations` has already reported an unusable directory.
         usage = os.statvfs(directory)
         if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # Some file systems have no inode limit.
             status = CheckStatus.WARNING if usage.f_favail else CheckStatus.FAILED
@@ -90,14 +90,19 @@ def _mount_problems(place: str, fs_type: str, options: list[str], *, is_voter: b
         yield DoctorCheck("filesystem", CheckStatus.WARNING, detail, f"remount it with `exec`, or {MOVE_DATA_DIR_FIX}")
 
 
-def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
+def _try_file_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
     try:
         scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
     except OSError as error:
         detail = f"{place} is not writable: {error.strerror}"
         yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, str(diagnose_error(directory, error)))
         return
-    operations = {"sync a file": _sync, "lock a file": _lock, "create a symbolic link": _link, "use SQLite": _sqlite}
+    operations = {
+        "sync a file": _try_fsync,
+        "lock a file": _try_file_lock,
+        "create a symbolic link": _try_symlink,
+        "use SQLite": _try_sqlite,
+    }
     with scratch as name:
         for description, operation in operations.items():
             try:
@@ -109,21 +114,21 @@ def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
                 )
 
 
-def _sync(scratch: Path) -> None:
+def _try_fsync(scratch: Path) -> None:
     write_atomically(scratch / "synced", bytes(4096))
     sync_directory(scratch)
 
 
-def _lock(scratch: Path) -> None:
+def _try_file_lock(scratch: Path) -> None:
     with (scratch / "locked").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def _link(scratch: Path) -> None:
+def _try_symlink(scratch: Path) -> None:
     (scratch / "link").symlink_to("synced")
 
 
-def _sqlite(scratch: Path) -> None:
+def _try_sqlite(scratch: Path) -> None:
     with contextlib.closing(sqlite3.connect(scratch / "test.sqlite", isolation_level=None)) as database:
         (mode,) = database.execute("PRAGMA journal_mode=WAL").fetchone()
         if mode != "wal":

@@ -18,7 +18,7 @@ from statemachine.types import Gpu, PeerFacts
 
 #: The first import of a CUDA build of torch reads gigabytes from disk.
 TORCH_TIMEOUT_S = 120.0
-#: Script that prints a `TorchResult`. It also runs on SSH hosts, which may have Python 3.8.
+#: Script that prints a `TorchProbeResult`. It also runs on SSH hosts, which may have Python 3.8.
 TORCH_PROBE = """
 import importlib.util, json, sys
 result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
@@ -41,7 +41,7 @@ BUILD_ERRORS = ("no kernel image", "too old", "driver version is insufficient", 
 DRIVER_FIX = "check `nvidia-smi` and `dmesg` on the machine; reload the NVIDIA driver or reboot"
 
 
-class TorchResult(msgspec.Struct, frozen=True):
+class TorchProbeResult(msgspec.Struct, frozen=True):
     """The result of the torch probe on one GPU."""
 
     python: str
@@ -60,40 +60,42 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     if not gpus:
         return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
     checks = [
-        DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: {gpu.fault}", _fault_fix(gpu))
+        DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: {gpu.fault}", _gpu_fault_remedy(gpu))
         for gpu in gpus
         if gpu.fault
     ]
     usable = [gpu for gpu in gpus if not gpu.fault]
     if probes is None:
         return [*checks, DoctorCheck("gpu", CheckStatus.SKIPPED, "torch was not tested, because no job can start")]
-    results: list[tuple[Gpu, TorchResult]] = []
+    results: list[tuple[Gpu, TorchProbeResult]] = []
     # Use one process per GPU, as jobs do, because a process can see only one MIG instance.
     for gpu in usable:
         try:
             line = await probes.run(TORCH_PROBE, TORCH_TIMEOUT_S, {"CUDA_VISIBLE_DEVICES": gpu.uuid})
-            result = msgspec.json.decode(line, type=TorchResult)
+            result = msgspec.json.decode(line, type=TorchProbeResult)
         except (ProbeError, *UNDECODABLE) as error:
-            checks.append(DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: testing torch: {error}", DRIVER_FIX))
+            checks.append(
+                DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: testing torch: {error}", DRIVER_FIX)
+            )
             continue
         results.append((gpu, result))
         if not result.cuda:
             break  # The other GPUs would give the same result.
     capabilities = {result.capability for _, result in results if result.capability}
     if results and isinstance(probes.driver, LocalDriver):
-        capabilities.update(await asyncio.to_thread(_local_capabilities, usable))
+        capabilities.update(await asyncio.to_thread(_query_compute_capabilities, usable))
     return [*checks, *_evaluate_results(results, facts, sorted(capabilities))]
 
 
-def _label(gpu: Gpu) -> str:
+def _gpu_label(gpu: Gpu) -> str:
     return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
 
 
-def _fault_fix(gpu: Gpu) -> str:
+def _gpu_fault_remedy(gpu: Gpu) -> str:
     return "correct the gpus setting or CUDA_VISIBLE_DEVICES" if gpu.fault.startswith("grant:") else DRIVER_FIX
 
 
-def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
+def _query_compute_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
     """Query the driver for compute capabilities, which an incompatible torch build cannot report. This call blocks."""
     with contextlib.suppress(torch_builds.DriverQueryError):
         return torch_builds.query_driver(",".join(gpu.part_of or gpu.uuid for gpu in gpus))[1]
@@ -101,16 +103,16 @@ def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
 
 
 def _evaluate_results(
-    results: Sequence[tuple[Gpu, TorchResult]], facts: PeerFacts, capabilities: Sequence[Capability]
+    results: Sequence[tuple[Gpu, TorchProbeResult]], facts: PeerFacts, capabilities: Sequence[Capability]
 ) -> Iterator[DoctorCheck]:
-    driver_cuda = _driver_cuda(facts)
+    driver_cuda = _driver_cuda_version(facts)
     driver = f"driver {facts.gpu_driver} (CUDA {driver_cuda})"
     for gpu, result in results:
-        install = _install_advice(driver_cuda, capabilities, facts.platform.partition("-")[2], result.python)
+        install = _torch_install_advice(driver_cuda, capabilities, facts.platform.partition("-")[2], result.python)
         torch = f"torch {result.version} (CUDA {result.cuda})"
-        failure = f"{_label(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
+        failure = f"{_gpu_label(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
         if result.computed:
-            status, detail, fix = CheckStatus.OK, f"{_label(gpu)}: {torch} computes with {driver}", ""
+            status, detail, fix = CheckStatus.OK, f"{_gpu_label(gpu)}: {torch} computes with {driver}", ""
         elif not result.installed:
             status, detail = CheckStatus.WARNING, f"torch is not installed for {result.python}"
             fix = f"unless all GPU jobs use their own environment, {install}"
@@ -122,24 +124,26 @@ def _evaluate_results(
         elif any(phrase in result.error for phrase in BUSY_ERRORS):
             status, detail, fix = CheckStatus.WARNING, failure, "the GPU is in use; repeat the check when it is idle"
         else:
-            is_too_new = _major(result.cuda) > _major(driver_cuda)
+            is_too_new = _major_version(result.cuda) > _major_version(driver_cuda)
             is_wrong_build = is_too_new or any(phrase in result.error for phrase in BUILD_ERRORS)
             status, detail, fix = CheckStatus.FAILED, failure, install if is_wrong_build else DRIVER_FIX
         yield DoctorCheck("gpu", status, detail, fix)
 
 
-def _major(version: str) -> int:
+def _major_version(version: str) -> int:
     major = version.partition(".")[0]
     return int(major) if major.isdecimal() else 0
 
 
-def _driver_cuda(facts: PeerFacts) -> str:
+def _driver_cuda_version(facts: PeerFacts) -> str:
     """Return the CUDA version that the driver supports. SSH hosts report only the version of the driver."""
-    supported = [cuda for cuda, driver in torch_builds.MINIMUM_DRIVER.items() if _major(facts.gpu_driver) >= driver]
+    supported = [
+        cuda for cuda, driver in torch_builds.MINIMUM_DRIVER.items() if _major_version(facts.gpu_driver) >= driver
+    ]
     return facts.cuda or str(max(supported, default=min(torch_builds.MINIMUM_DRIVER) - 1))
 
 
-def _install_advice(driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str) -> str:
+def _torch_install_advice(driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str) -> str:
     try:
         return f"run `{torch_builds.choose_build(driver_cuda, capabilities, architecture).install_command(python)}`"
     except torch_builds.NoTorchBuildError as error:

@@ -56,7 +56,7 @@ def _is_importable(module: str) -> bool:
     return True
 
 
-async def check_job(test_job: Awaitable[str], env_file: Path | None) -> DoctorCheck:
+async def check_test_job(test_job: Awaitable[str], env_file: Path | None) -> DoctorCheck:
     """Wait for the test job, which returns the version of its interpreter, and describe the result."""
     try:
         version = await test_job

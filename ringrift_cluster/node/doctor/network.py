@@ -59,7 +59,7 @@ async def _check_voter(http: httpx.AsyncClient, voter: VoterAddress) -> tuple[Do
     for url in voter.urls:
         check, offset_s = await _check_http(http, voter.node_id, url)
         if check.status is CheckStatus.OK:
-            return await _check_raft(voter) or check, offset_s
+            return await _check_raft_port(voter) or check, offset_s
     return check, offset_s
 
 
@@ -72,7 +72,7 @@ async def _check_http(http: httpx.AsyncClient, voter: str, url: str) -> tuple[Do
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             response = await http.get(f"{url}/health")
     except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-        cause, fix = _diagnose(error, voter)
+        cause, fix = _diagnose_connection_error(error, voter)
         return failed(f"cannot be reached: {cause}", fix)
     received_s = time.time()
     address_fix = f"correct the address of {voter} in the cluster setting"
@@ -91,7 +91,7 @@ async def _check_http(http: httpx.AsyncClient, voter: str, url: str) -> tuple[Do
     return DoctorCheck("voters", CheckStatus.OK, detail), offset_s
 
 
-async def _check_raft(voter: VoterAddress) -> DoctorCheck | None:
+async def _check_raft_port(voter: VoterAddress) -> DoctorCheck | None:
     """Return a failure if the voter's Raft port does not accept a connection."""
     if not voter.raft:
         return None
@@ -100,14 +100,14 @@ async def _check_raft(voter: VoterAddress) -> DoctorCheck | None:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
     except OSError as error:
-        cause, _ = _diagnose(error, voter.node_id)
+        cause, _ = _diagnose_connection_error(error, voter.node_id)
         detail = f"{voter.node_id} responds over HTTP, but its Raft port {voter.raft} cannot be reached: {cause}"
         return DoctorCheck("voters", CheckStatus.FAILED, detail, f"allow TCP port {port} between all voters")
     writer.close()
     return None
 
 
-def _diagnose(error: BaseException, voter: str) -> tuple[str, str]:
+def _diagnose_connection_error(error: BaseException, voter: str) -> tuple[str, str]:
     """Return the cause of a failed connection and its fix."""
     cause: BaseException | None = error
     while cause is not None:

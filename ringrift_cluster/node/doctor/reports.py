@@ -21,18 +21,18 @@ from executors.agent.agent import Agent
 from executors.agent.probe_jobs import ProbeRunner
 from executors.agent.self_check import run_test_job
 from executors.drivers.local import LocalDriver
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu.grant import GpuGrant, GrantedGpus
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
 from executors.machine.gpu.nvml import NvmlScanner, TimeLimitedScanner
-from executors.machine.host import GIB, Disk
-from ringrift_cluster.config.derived_config import NodeConfig, node_config
-from ringrift_cluster.config.node_settings import Settings, load
+from executors.machine.host import GIB, DiskSpace
+from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
+from ringrift_cluster.config.node_settings import Settings, load_node_settings
 from ringrift_cluster.node.doctor import disk, gpus, jobs
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
-from ringrift_cluster.node.local_agent import Agents
+from ringrift_cluster.node.local_agent import NodeAgents
 from ringrift_cluster.node.role import known_voters, voter_urls
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.replica import Replica
 from statemachine.types import PeerFacts
 
@@ -40,7 +40,7 @@ from statemachine.types import PeerFacts
 class Doctor:
     """Runs diagnostic checks on a running node, or on an SSH host for which the node is the gateway."""
 
-    def __init__(self, config: NodeConfig, replica: Replica, agents: Agents, http: httpx.AsyncClient) -> None:
+    def __init__(self, config: NodeConfig, replica: Replica, agents: NodeAgents, http: httpx.AsyncClient) -> None:
         self._config = config
         self._replica = replica
         self._agents = agents
@@ -48,10 +48,12 @@ class Doctor:
         #: Allows only one run at a time, because each run may load torch.
         self._lock = asyncio.Lock()
 
-    async def examine(self, node_id: str) -> DoctorReport:
+    async def run_checks(self, node_id: str) -> DoctorReport:
         """Run all checks for this node or one of its SSH hosts."""
         async with self._lock:
-            checks = await (self._examine_node() if node_id == self._config.node_id else self._examine_host(node_id))
+            checks = await (
+                self._examine_node() if node_id == self._config.node_id else self._examine_ssh_host(node_id)
+            )
         return DoctorReport.of(node_id, checks)
 
     async def _examine_node(self) -> list[DoctorCheck]:
@@ -65,10 +67,10 @@ class Doctor:
             jobs.check_interpreter(),
             *job_checks,
             *await asyncio.to_thread(_check_storage, self._config, self._config.data_dir, is_voter),
-            *await check_network(self._http, self._voters(is_voter)),
+            *await check_network(self._http, self._other_voter_addresses(is_voter)),
         ]
 
-    def _voters(self, is_voter: bool) -> list[VoterAddress]:
+    def _other_voter_addresses(self, is_voter: bool) -> list[VoterAddress]:
         """List the other voters, each with its URL from the cluster state and its URL from this node's settings."""
         state = self._replica.live_state()
         raft = {voter.node: voter.raft for voter in state.voters.voters} if state and is_voter else {}
@@ -78,7 +80,7 @@ class Doctor:
             for name, url in sorted(voter_urls(self._replica, self._config.voters).items())
         ]
 
-    async def _examine_host(self, name: str) -> list[DoctorCheck]:
+    async def _examine_ssh_host(self, name: str) -> list[DoctorCheck]:
         host = self._agents.gateway.hosts.get(name)
         agent = host.agent if host is not None else None
         if agent is None or not agent.context.driver.is_reachable() or not agent.status().joined:
@@ -100,18 +102,18 @@ async def _check_agent(agent: Agent) -> list[DoctorCheck]:
 
 
 async def _check_jobs(test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts) -> list[DoctorCheck]:
-    job = await jobs.check_job(test_job, probes.env_file)
+    job = await jobs.check_test_job(test_job, probes.env_file)
     return [job, *await gpus.check_gpus(facts, probes if job.status is CheckStatus.OK else None)]
 
 
 def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[DoctorCheck]:
-    floor = DiskFloor(config.disk_floor_percent, int(config.disk_floor_gib * GIB))
+    floor = FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * GIB))
     try:
         usage = shutil.disk_usage(directory)
     except OSError as error:
         fix = "mount the disk of the data directory, or correct data_dir, and restart the node"
         return [DoctorCheck("disk", CheckStatus.FAILED, f"{directory}: {error.strerror}", fix)]
-    space = disk.check_space(Disk(usage.free, usage.total), floor, str(directory))
+    space = disk.check_space(DiskSpace(usage.free, usage.total), floor, str(directory))
     return [space, *disk.check_file_system(directory, is_voter=is_voter)]
 
 
@@ -121,16 +123,16 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
     Settings are loaded as for `serve`, but `cluster` is optional. `python` is the interpreter for the test job and the
     torch probe; if it is empty, the current interpreter is used.
     """
-    config = load(flags, file)
+    config = load_node_settings(flags, file)
     node_id, is_voter = socket.gethostname(), os.path.lexists(config.data_dir / "raft")
     voters: list[VoterAddress] = []
     verify: ssl.SSLContext | bool = True
     if config.cluster:
-        config = node_config(flags, file)
+        config = load_node_config(flags, file)
         node_id, is_voter = config.node_id, config.is_voter
         raft = {member.id: member.raft_address for member in config.voters if is_voter}
         voters = [VoterAddress(name, (url,), raft.get(name, "")) for name, url in sorted(known_voters(config).items())]
-        verify = Tls(config.tls).http_client if config.tls is not None else True
+        verify = NodeTlsContexts(config.tls).http_client if config.tls is not None else True
     # Before the first start, the data directory does not exist; it will be on the disk of its nearest ancestor.
     data_dir = config.data_dir.absolute()
     directory = next(path for path in (data_dir, *data_dir.parents) if os.path.lexists(path))
@@ -145,7 +147,7 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
 
 
 async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
-    granted = GrantedGpus(NvmlScanner(), GpuGrant.of(config.gpus, os.environ))
+    granted = AllowedGpuScanner(NvmlScanner(), GpuAllowlist.of(config.gpus, os.environ))
     with contextlib.closing(TimeLimitedScanner(granted)) as scanner:
         scan = scanner.scan()
     machine = f"{sys.platform}-{platform.machine()}"

@@ -28,7 +28,7 @@ def test_stacks_markers_and_ground_are_shown_but_automatic_moves_are_not() -> No
     begin = state("square8", 3, stacks={"1,0": Made(controlling_player=2, stack_height=4)})
     end = state("square8", 3, markers={"0,2": Made(player=1, type="regular")}, collapsed_spaces={"2,2": 2})
     moves = [move("no_line_action", (0, 0)), move("move_stack", (2, 1), (1, 0))]
-    found = show_games.positions(begin, moves, 1, lambda now, one: end if one is moves[1] else now)
+    found = show_games.replay_positions(begin, moves, 1, lambda now, one: end if one is moves[1] else now)
     assert msgspec.convert(list(found), list[Position]) == [
         Position((".2.", "...", "..."), labels=((0, 1, "4"),), player=1, move=((0, 1), (1, 2)), text="move stack"),
         Position(("...", "...", "a.B"), value=(1.0, 0.0)),
@@ -37,7 +37,7 @@ def test_stacks_markers_and_ground_are_shown_but_automatic_moves_are_not() -> No
 
 def test_hex_cells_are_arranged_in_columns_by_their_first_axis() -> None:
     begin = state("hex8", 3, collapsed_spaces={"-1,1,0": 1, "1,0,-1": 2})
-    (only,) = show_games.positions(begin, [], None, None)
+    (only,) = show_games.replay_positions(begin, [], None, None)
     assert (only["grid"], only["board"], only["value"]) == ("hex", [" ..", "..B", "A. "], [0.5, 0.5])
 
 

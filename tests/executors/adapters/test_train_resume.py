@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.adapters.train import delete_averaging_files, prune, resume_point
+from executors.adapters.train import delete_averaging_files, find_resume_checkpoint, prune_old_checkpoints
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ def test_the_newest_checkpoint_with_an_epoch_left_is_chosen(
         path = tmp_path / f"checkpoint_{name}.pth"
         path.touch()
         os.utime(path, (time, time))
-    chosen = resume_point(tmp_path, ["--epochs", "3", "--seed", "1", "--epochs=20"])
+    chosen = find_resume_checkpoint(tmp_path, ["--epochs", "3", "--seed", "1", "--epochs=20"])
     assert chosen == (expected and tmp_path / f"checkpoint_{expected}.pth")
 
 
@@ -37,7 +37,7 @@ def test_only_periodic_checkpoints_with_two_complete_successors_are_deleted(tmp_
     needed |= {"checkpoint_epoch_12_early_stopping.pth", "checkpoint_emergency_epoch_1.pth", "best_epoch_1.pth"}
     for name in outdated | needed:
         (tmp_path / name).touch()
-    prune(tmp_path)
+    prune_old_checkpoints(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == needed
     delete_averaging_files(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == needed - {"avg_ckpt_1.pt"}

@@ -15,7 +15,7 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
-from statemachine.feature_levels import type_at
+from statemachine.feature_levels import struct_type_at_level
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
@@ -93,7 +93,7 @@ async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> No
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
         (entry,) = one.agent.context.state_db.entries()
-        read: Any = msgspec.msgpack.decode(entry.assignment, type=type_at(Assignment, 1))
+        read: Any = msgspec.msgpack.decode(entry.assignment, type=struct_type_at_level(Assignment, 1))
         template = one.cluster.state.template(read.work.spec.template)
         assert template is not None
         assert (read.job.job, read.template.argv) == (job.job, template.argv)

@@ -14,7 +14,7 @@ from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runner.steps import results
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import HostClock
 from executors.process import shim
 from statemachine.commands.jobs import ReleaseJob
@@ -53,7 +53,7 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         await eventually(lambda: one.cluster.refused > refused + 3)
         end = shim.read_lease(folder, 0.0)
         assert end == pytest.approx(one.agent.context.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
-        assert end < shim.boot_s() + job.lease_ms / 1000
+        assert end < shim.seconds_since_boot() + job.lease_ms / 1000
 
 
 async def test_progress_reaches_the_cluster_while_the_program_runs(tmp_path: Path) -> None:
@@ -71,12 +71,12 @@ for n in range(1, 1000):
 
 
 async def test_full_disk_requeues_work_and_is_reported(tmp_path: Path) -> None:
-    full = AgentOptions(cpu_slots=2, tick_s=0.1, upkeep_every_s=0.1, disk_floor=DiskFloor(101.0, 2**60))
+    full = AgentOptions(cpu_slots=2, tick_s=0.1, upkeep_every_s=0.1, disk_floor=FreeSpaceThreshold(101.0, 2**60))
 
     async with node(tmp_path, options=full) as one:
         refusal = one.cluster.state.peers["n1"].facts.not_ready
         assert refusal
-        assert refusal in full.disk_floor.shortage(0, 1)
+        assert refusal in full.disk_floor.low_disk_message(0, 1)
 
 
 async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
@@ -178,7 +178,7 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
         one.cluster.place("a", "n1", gpus=("GPU-0",))
         gpus.used = 70 << 30
         await eventually(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
-        await eventually(lambda: one.agent.node.unsettled)
+        await eventually(lambda: one.agent.node.unavailable_gpus)
         one.cluster.place("b", "n1", gpus=("GPU-0",))
         passes = one.agent.status().index
         await eventually(lambda: one.agent.status().index > passes + 2)
@@ -192,7 +192,7 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
     enough = threading.Event()
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
-        busy = [asyncio.create_task(one.agent.context.on_disk(enough.wait)) for _ in range(16)]
+        busy = [asyncio.create_task(one.agent.context.run_in_disk_pool(enough.wait)) for _ in range(16)]
         try:
             lease = one.folder(job.job) / "lease"
             beats, before = len(one.cluster.beats), float(lease.read_text())

@@ -9,7 +9,7 @@ import pytest
 from msgspec import structs
 
 from executors.machine.gpu import idle
-from executors.machine.gpu.grant import GpuGrant
+from executors.machine.gpu.grant import GpuAllowlist
 from ringrift_cluster.monitoring.alarms import all_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
@@ -24,7 +24,7 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idle, "START_UP_S", 0.0)
-    grant = GpuGrant.of("all", {"CUDA_VISIBLE_DEVICES": "1"})
+    grant = GpuAllowlist.of("all", {"CUDA_VISIBLE_DEVICES": "1"})
     options = replace(OPTIONS, gpu_grant=grant, gpu_scan_every_s=0.0, feature_level=4)
 
     async def go() -> None:

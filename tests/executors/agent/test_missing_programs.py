@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, NodePrograms
+from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureTracker
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
@@ -58,7 +58,7 @@ async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
 
 
 def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
-    programs = NodePrograms()
+    programs = ProgramFailureTracker()
     programs.failed("v", "its build failed", 0.0)
     programs.failed("v", "duplicate", 1.0)
     assert programs.told(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}

@@ -7,9 +7,9 @@ import pytest
 
 from executors.agent import node_facts
 from executors.agent.context import AgentOptions
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu import health, xids
-from executors.machine.gpu.nvml import NvmlScanner, Scan
+from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
@@ -27,7 +27,7 @@ EAGER = AgentOptions(
     tick_s=0.1,
     upkeep_every_s=0.05,
     progress_every_s=0.05,
-    disk_floor=DiskFloor(0.0, 0),
+    disk_floor=FreeSpaceThreshold(0.0, 0),
     blob_min_age_s=0.0,
 )
 
@@ -72,7 +72,7 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
             for digest in (kept, forgotten, missing):
                 cluster.must(RegisterArtifact(digest, 1, "games", "", "n1"))
             cluster.must(ForgetArtifact(forgotten))
-            blobs.location(missing).unlink()
+            blobs.path_for_digest(missing).unlink()
             one.agent.storage.check_now()
             await eventually(lambda: blobs.path(forgotten) is None)
             await eventually(lambda: "n1" not in cluster.state.artifacts[missing].holders)
@@ -123,7 +123,7 @@ LOOKING = AgentOptions(
     upkeep_every_s=0.05,
     progress_every_s=0.05,
     gpu_scan_every_s=0.0,
-    disk_floor=DiskFloor(0.0, 0),
+    disk_floor=FreeSpaceThreshold(0.0, 0),
     starts_per_s=1e3,
 )
 
@@ -155,7 +155,7 @@ def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, dr
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
             await eventually(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
-            assert (drain.until_ms, xids.advice(54).text in drain.reason) == (0, True)
+            assert (drain.until_ms, xids.advice_for_xid(54).text in drain.reason) == (0, True)
 
     run(go)
 
@@ -213,7 +213,7 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
             over.touch()
             await eventually(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
             await eventually(lambda: gpu().fault)
-            assert one.agent.node.unsettled == {"GPU-0"}
+            assert one.agent.node.unavailable_gpus == {"GPU-0"}
             assert gpu().foreign_bytes == 0
             driver.plays("device uuid=GPU-0 used=1")
             await eventually(lambda: not gpu().fault)
@@ -231,15 +231,15 @@ def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
         async with node(tmp_path / "n") as one:
             scanner = NvmlScanner()
             context = replace(one.agent.node._context, options=replace(LOOKING, gpu_scan_every_s=0.0))
-            facts = node_facts.NodeFacts(context, scanner, dict)
-            facts.first_facts()
+            facts = node_facts.NodeFactsCollector(context, scanner, dict)
+            facts.measure_initial_facts()
             scan = scanner.scan
             with monkeypatch.context() as patch:
                 patch.setattr(scanner, "scan", lambda: facts.ended(["GPU-0"]) or scan())
                 assert [gpu.fault for gpu in (await facts.facts()).gpus] == [""]
-            assert facts.unsettled == {"GPU-0"}
+            assert facts.unavailable_gpus == {"GPU-0"}
             await facts.facts()
-            assert not facts.unsettled
+            assert not facts.unavailable_gpus
 
     run(go)
 
@@ -259,7 +259,7 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
                 one.cluster.add(work, "t", needs=Needs(gpus=1))
                 one.cluster.place(work, "n1", gpus=("GPU-0",))
                 await eventually(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
-                await eventually(lambda: not one.agent.runners and not one.agent.node.unsettled)
+                await eventually(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
             (gpu,) = (await one.agent.node.facts()).gpus
             assert (gpu.fault, gpu.foreign_bytes) == ("", 0)
 
@@ -272,8 +272,8 @@ class Silent(NvmlScanner):
     def __init__(self) -> None:
         super().__init__(None)
 
-    def scan(self) -> Scan:
-        return Scan((Gpu("MPS-0", "Apple M2 Pro MPS", 24 * GIB),))
+    def scan(self) -> GpuScanResult:
+        return GpuScanResult((Gpu("MPS-0", "Apple M2 Pro MPS", 24 * GIB),))
 
 
 def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
@@ -288,7 +288,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
                 one.cluster.add(work, "t", needs=Needs(gpus=1))
                 one.cluster.place(work, "n1", gpus=("MPS-0",))
                 await eventually(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
-                await eventually(lambda: not one.agent.runners and not one.agent.node.unsettled)
+                await eventually(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
                 # The cluster may have received a report from before the GPU was free.
                 await eventually(lambda: not one.cluster.state.peers["n1"].facts.gpus[0].fault)
             facts = await one.agent.node.facts()
@@ -357,10 +357,10 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
             await one.says(job.job, "up")
             driver.plays("device uuid=GPU-0 used=41", "process gpu=GPU-0 pid=900000 used=40")
             one.cluster.must(StopJob(job.job, job.fence, "enough"))
-            await eventually(lambda: one.agent.node.unsettled)
+            await eventually(lambda: one.agent.node.unavailable_gpus)
             assert row().facts.gpus[0].foreign_bytes == 0
             monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
-            await eventually(lambda: not one.agent.node.unsettled)
+            await eventually(lambda: not one.agent.node.unavailable_gpus)
             await eventually(lambda: row().facts.gpus[0].foreign_bytes == 40 * GIB and not row().facts.gpus[0].fault)
 
     run(go)

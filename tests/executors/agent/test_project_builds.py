@@ -16,7 +16,7 @@ import pytest
 
 from executors.agent import project_builds
 from executors.engines import version_players
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import shim
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
@@ -113,7 +113,7 @@ def fleet(tmp_path: Path) -> Iterator[Callable[[Callable[[Fleet], Any]], None]]:
 def building(one: Node) -> list[int]:
     """Return the process IDs of running builds."""
     places = [str(path) for path in (one.data_dir / "projects").glob("*/build")]
-    return [pid for place in places for pid in shim.find_marked(place, "RINGRIFT_JOB_DIR")]
+    return [pid for place in places for pid in shim.find_job_pids(place, "RINGRIFT_JOB_DIR")]
 
 
 def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_their_own(fleet: Any) -> None:
@@ -205,7 +205,7 @@ def test_build_that_exceeds_its_limits_is_terminated(
         await eventually(lambda: building(one.one))
         projects = one.one.agent.context.projects
         if resource == "disk":
-            monkeypatch.setattr(projects, "_disk_floor", DiskFloor(100.0, 2**60))
+            monkeypatch.setattr(projects, "_disk_floor", FreeSpaceThreshold(100.0, 2**60))
         else:
             monkeypatch.setattr(projects, "_clock", SimpleNamespace(boot_s=lambda: 2.0**40, wall_ms=lambda: 0))
         assert limit in await one.lacks(version)
@@ -255,7 +255,7 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     """Play one model against itself under two code versions, and return the players."""
     one.cluster.setting("project/othello", ProjectVersions((old, new), new.digest))
     one.cluster.setting("template/answer", Template(("{python}", "{tree}/play.py", "{model}"), project="othello"))
-    one.cluster.setting(f"template/{version_players.TEMPLATE}", version_players.template())
+    one.cluster.setting(f"template/{version_players.TEMPLATE}", version_players.version_match_template())
     stage = Stage("answer")
     one.cluster.setting(
         "config/sticks_2p", GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), play=stage)
@@ -267,7 +267,10 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
         JoinPeer("holder", 1, "boot", "worker", one.holders[-1].address, PeerFacts()),
         RegisterArtifact(model, len(data), "model", "sticks_2p", "holder"),
     )
-    players = {"a": version_players.player(model, new.digest), "b": version_players.player(model, old.digest)}
+    players = {
+        "a": version_players.versioned_player_name(model, new.digest),
+        "b": version_players.versioned_player_name(model, old.digest),
+    }
     params = {"groups": "2", "players": "2", "seed": "1"}
     params |= {f"participant_{side}": player for side, player in players.items()}
     inputs = tuple(Input(side, model) for side in "ab")

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from executors.agent.reconcile import OVERDUE_S, ActionKind, Capacity, LocalJob, Phase, plan
+from executors.agent.reconcile import OVERDUE_S, ActionKind, LocalJob, LocalJobPhase, StartCapacity, plan_job_actions
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.types import Needs
 
@@ -23,126 +23,174 @@ def wanted(**more: object) -> Job:
     return assigned("j", 7, "w", **more)  # type: ignore[arg-type]
 
 
-def held(phase: Phase, **more: object) -> LocalJob:
+def held(phase: LocalJobPhase, **more: object) -> LocalJob:
     return LocalJob("j", 7, "w", phase, **more)  # type: ignore[arg-type]
 
 
 def waits(**more: object) -> LocalJob:
     at = {"due_s": NOW, "lease_ends_s": NOW + 60, "started_at_s": NOW - 9, "gpus": ("g",)}
-    return held(Phase.WAITING, **(at | more))
+    return held(LocalJobPhase.WAITING, **(at | more))
 
 
 STOP = wanted(run=False, reason="drained")
 TABLE = [
-    ("a grant is started", [wanted()], [], Capacity(), ActionKind.START),
-    ("a start waits for a free process", [wanted()], [], Capacity(processes=0), None),
-    ("a start waits for the spawn rate", [wanted()], [], Capacity(starts=0), None),
-    ("a start waits while the lease is not fresh", [wanted()], [], Capacity(wait="no heartbeat"), None),
-    ("a node that refuses work hands it back", [wanted()], [], Capacity(refusal="low disk"), ActionKind.RELEASE),
+    ("a grant is started", [wanted()], [], StartCapacity(), ActionKind.START),
+    ("a start waits for a free process", [wanted()], [], StartCapacity(processes=0), None),
+    ("a start waits for the spawn rate", [wanted()], [], StartCapacity(starts=0), None),
+    ("a start waits while the lease is not fresh", [wanted()], [], StartCapacity(wait="no heartbeat"), None),
+    ("a node that refuses work hands it back", [wanted()], [], StartCapacity(refusal="low disk"), ActionKind.RELEASE),
     (
         "a start waits for the memory of its GPU",
         [wanted(gpus=("g",))],
         [],
-        Capacity(unsettled_gpus=frozenset("g")),
+        StartCapacity(unsettled_gpus=frozenset("g")),
         None,
     ),
     (
         "a process that the cluster believes in and that is not here is lost",
         [wanted(started=True)],
         [],
-        Capacity(),
+        StartCapacity(),
         ActionKind.LOST,
     ),
-    ("what never started is handed back on stop", [STOP], [], Capacity(), ActionKind.RELEASE),
+    ("what never started is handed back on stop", [STOP], [], StartCapacity(), ActionKind.RELEASE),
     (
         "a stop of something running elsewhere in time is lost",
         [wanted(run=False, started=True)],
         [],
-        Capacity(),
+        StartCapacity(),
         ActionKind.LOST,
     ),
-    ("preparing goes on", [wanted()], [held(Phase.PREPARING)], Capacity(), None),
-    ("preparing is called off on stop", [STOP], [held(Phase.PREPARING)], Capacity(), ActionKind.RELEASE),
-    ("preparing is called off once", [STOP], [held(Phase.PREPARING, ordered_at_s=NOW - 1)], Capacity(), None),
-    ("running goes on", [wanted(started=True)], [held(Phase.RUNNING)], Capacity(), None),
-    ("running goes on although the report is not applied yet", [wanted()], [held(Phase.RUNNING)], Capacity(), None),
-    ("running is stopped on stop", [STOP], [held(Phase.RUNNING)], Capacity(), ActionKind.STOP),
+    ("preparing goes on", [wanted()], [held(LocalJobPhase.PREPARING)], StartCapacity(), None),
+    ("preparing is called off on stop", [STOP], [held(LocalJobPhase.PREPARING)], StartCapacity(), ActionKind.RELEASE),
+    (
+        "preparing is called off once",
+        [STOP],
+        [held(LocalJobPhase.PREPARING, ordered_at_s=NOW - 1)],
+        StartCapacity(),
+        None,
+    ),
+    ("running goes on", [wanted(started=True)], [held(LocalJobPhase.RUNNING)], StartCapacity(), None),
+    (
+        "running goes on although the report is not applied yet",
+        [wanted()],
+        [held(LocalJobPhase.RUNNING)],
+        StartCapacity(),
+        None,
+    ),
+    ("running is stopped on stop", [STOP], [held(LocalJobPhase.RUNNING)], StartCapacity(), ActionKind.STOP),
     (
         "running within its limit goes on",
         [wanted(timeout_ms=10_000)],
-        [held(Phase.RUNNING, started_at_s=NOW - 9)],
-        Capacity(),
+        [held(LocalJobPhase.RUNNING, started_at_s=NOW - 9)],
+        StartCapacity(),
         None,
     ),
     (
         "running over its limit is stopped",
         [wanted(timeout_ms=10_000)],
-        [held(Phase.RUNNING, started_at_s=NOW - 10)],
-        Capacity(),
+        [held(LocalJobPhase.RUNNING, started_at_s=NOW - 10)],
+        StartCapacity(),
         ActionKind.STOP,
     ),
-    ("stopping has its grace", [STOP], [held(Phase.STOPPING, stop_by_s=NOW)], Capacity(), None),
+    ("stopping has its grace", [STOP], [held(LocalJobPhase.STOPPING, stop_by_s=NOW)], StartCapacity(), None),
     (
         "stopping past its grace is killed",
         [STOP],
-        [held(Phase.STOPPING, stop_by_s=NOW - OVERDUE_S - 1)],
-        Capacity(),
+        [held(LocalJobPhase.STOPPING, stop_by_s=NOW - OVERDUE_S - 1)],
+        StartCapacity(),
         ActionKind.KILL,
     ),
     (
         "a kill is not repeated at once",
         [STOP],
-        [held(Phase.STOPPING, stop_by_s=NOW - 60, ordered_at_s=NOW - 1)],
-        Capacity(),
+        [held(LocalJobPhase.STOPPING, stop_by_s=NOW - 60, ordered_at_s=NOW - 1)],
+        StartCapacity(),
         None,
     ),
     (
         "a kill that did nothing is repeated",
         [STOP],
-        [held(Phase.STOPPING, stop_by_s=NOW - 60, ordered_at_s=NOW - 6)],
-        Capacity(),
+        [held(LocalJobPhase.STOPPING, stop_by_s=NOW - 60, ordered_at_s=NOW - 6)],
+        StartCapacity(),
         ActionKind.KILL,
     ),
-    ("an end is reported in peace", [wanted(started=True)], [held(Phase.ENDED)], Capacity(), None),
-    ("a stop comes too late for an end", [STOP], [held(Phase.ENDED)], Capacity(), None),
-    ("a report is not repeated while the view lags", [wanted(started=True)], [held(Phase.REPORTED)], Capacity(), None),
-    ("what waits is started again when it is time", [wanted(started=True)], [waits()], Capacity(), ActionKind.RESTART),
-    ("what waits is left in peace before", [wanted(started=True)], [waits(due_s=NOW + 1)], Capacity(), None),
-    ("what waits is told to stop", [STOP], [waits(due_s=NOW + 9)], Capacity(), ActionKind.GIVE_UP),
+    ("an end is reported in peace", [wanted(started=True)], [held(LocalJobPhase.ENDED)], StartCapacity(), None),
+    ("a stop comes too late for an end", [STOP], [held(LocalJobPhase.ENDED)], StartCapacity(), None),
+    (
+        "a report is not repeated while the view lags",
+        [wanted(started=True)],
+        [held(LocalJobPhase.REPORTED)],
+        StartCapacity(),
+        None,
+    ),
+    (
+        "what waits is started again when it is time",
+        [wanted(started=True)],
+        [waits()],
+        StartCapacity(),
+        ActionKind.RESTART,
+    ),
+    ("what waits is left in peace before", [wanted(started=True)], [waits(due_s=NOW + 1)], StartCapacity(), None),
+    ("what waits is told to stop", [STOP], [waits(due_s=NOW + 9)], StartCapacity(), ActionKind.GIVE_UP),
     (
         "what waits when its time is over",
         [wanted(timeout_ms=10_000)],
         [waits(started_at_s=NOW - 10)],
-        Capacity(),
+        StartCapacity(),
         ActionKind.GIVE_UP,
     ),
-    ("what waits when its lease is over", [wanted()], [waits(lease_ends_s=NOW)], Capacity(), ActionKind.GIVE_UP),
-    ("what waits on a node that refuses work", [wanted()], [waits()], Capacity(refusal="low disk"), ActionKind.GIVE_UP),
-    ("what waits on a node that is drained", [wanted()], [waits()], Capacity(elsewhere="drained"), ActionKind.GIVE_UP),
+    ("what waits when its lease is over", [wanted()], [waits(lease_ends_s=NOW)], StartCapacity(), ActionKind.GIVE_UP),
+    (
+        "what waits on a node that refuses work",
+        [wanted()],
+        [waits()],
+        StartCapacity(refusal="low disk"),
+        ActionKind.GIVE_UP,
+    ),
+    (
+        "what waits on a node that is drained",
+        [wanted()],
+        [waits()],
+        StartCapacity(elsewhere="drained"),
+        ActionKind.GIVE_UP,
+    ),
     (
         "what waits and whose GPU is drained",
         [wanted()],
         [waits()],
-        Capacity(closed_gpus=frozenset("g")),
+        StartCapacity(closed_gpus=frozenset("g")),
         ActionKind.GIVE_UP,
     ),
-    ("what waits for the memory of its GPU", [wanted()], [waits()], Capacity(unsettled_gpus=frozenset("g")), None),
-    ("what waits while the lease is not fresh", [wanted()], [waits()], Capacity(wait="no heartbeat"), None),
-    ("what waits for the spawn rate", [wanted()], [waits()], Capacity(starts=0), None),
-    ("what waits has its process already", [wanted()], [waits()], Capacity(processes=1, fresh=0), ActionKind.RESTART),
-    ("what waits and is not ours is forgotten", [], [waits()], Capacity(), ActionKind.FORGET),
-    ("what waits and is not ours is forgotten once", [], [waits(ordered_at_s=NOW - 1)], Capacity(), None),
-    ("what runs and is not ours is killed", [], [held(Phase.RUNNING)], Capacity(), ActionKind.KILL),
+    ("what waits for the memory of its GPU", [wanted()], [waits()], StartCapacity(unsettled_gpus=frozenset("g")), None),
+    ("what waits while the lease is not fresh", [wanted()], [waits()], StartCapacity(wait="no heartbeat"), None),
+    ("what waits for the spawn rate", [wanted()], [waits()], StartCapacity(starts=0), None),
+    (
+        "what waits has its process already",
+        [wanted()],
+        [waits()],
+        StartCapacity(processes=1, fresh=0),
+        ActionKind.RESTART,
+    ),
+    ("what waits and is not ours is forgotten", [], [waits()], StartCapacity(), ActionKind.FORGET),
+    ("what waits and is not ours is forgotten once", [], [waits(ordered_at_s=NOW - 1)], StartCapacity(), None),
+    ("what runs and is not ours is killed", [], [held(LocalJobPhase.RUNNING)], StartCapacity(), ActionKind.KILL),
     (
         "what stops and is not ours is killed",
         [],
-        [held(Phase.STOPPING, stop_by_s=NOW + 50)],
-        Capacity(),
+        [held(LocalJobPhase.STOPPING, stop_by_s=NOW + 50)],
+        StartCapacity(),
         ActionKind.KILL,
     ),
-    ("what prepares and is not ours is forgotten", [], [held(Phase.PREPARING)], Capacity(), ActionKind.FORGET),
-    ("what ended and is not ours is forgotten", [], [held(Phase.ENDED)], Capacity(), ActionKind.FORGET),
-    ("what is reported and not ours needs nothing", [], [held(Phase.REPORTED)], Capacity(), None),
+    (
+        "what prepares and is not ours is forgotten",
+        [],
+        [held(LocalJobPhase.PREPARING)],
+        StartCapacity(),
+        ActionKind.FORGET,
+    ),
+    ("what ended and is not ours is forgotten", [], [held(LocalJobPhase.ENDED)], StartCapacity(), ActionKind.FORGET),
+    ("what is reported and not ours needs nothing", [], [held(LocalJobPhase.REPORTED)], StartCapacity(), None),
 ]
 
 
@@ -150,53 +198,65 @@ TABLE = [
     ("desired", "actual", "room", "kind"), [row[1:] for row in TABLE], ids=[row[0] for row in TABLE]
 )
 def test_the_table_of_single_cases(
-    desired: list[Job], actual: list[LocalJob], room: Capacity, kind: ActionKind | None
+    desired: list[Job], actual: list[LocalJob], room: StartCapacity, kind: ActionKind | None
 ) -> None:
-    actions = plan(desired, actual, NOW, room)
+    actions = plan_job_actions(desired, actual, NOW, room)
     assert [a.kind for a in actions] == ([kind] if kind else [])
     assert all(a.reason and (a.job, a.fence) == ("j", 7) for a in actions)
 
 
 def test_a_new_fence_ends_the_old_attempt_and_the_new_one_waits_for_its_end() -> None:
     new = assigned("w.2", 9, "w")
-    old = LocalJob("w.1", 7, "w", Phase.RUNNING)
-    (kill,) = plan([new], [old], NOW, Capacity())
+    old = LocalJob("w.1", 7, "w", LocalJobPhase.RUNNING)
+    (kill,) = plan_job_actions([new], [old], NOW, StartCapacity())
     assert (kill.kind, kill.job, kill.fence) == (ActionKind.KILL, "w.1", 7)
-    (start,) = plan([new], [LocalJob("w.1", 7, "w", Phase.ENDED, ordered_at_s=NOW)], NOW, Capacity())
+    (start,) = plan_job_actions(
+        [new], [LocalJob("w.1", 7, "w", LocalJobPhase.ENDED, ordered_at_s=NOW)], NOW, StartCapacity()
+    )
     assert (start.kind, start.job) == (ActionKind.START, "w.2")
 
 
 def test_a_gpu_of_an_attempt_that_is_being_ended_is_not_granted_again_yet() -> None:
     new = assigned("b.1", 9, "b", gpus=("g0",))
-    stopping = LocalJob("a.1", 7, "a", Phase.STOPPING, stop_by_s=NOW + 9, gpus=("g0",))
-    assert plan([new, assigned("a.1", 7, "a", run=False)], [stopping], NOW, Capacity()) == []
+    stopping = LocalJob("a.1", 7, "a", LocalJobPhase.STOPPING, stop_by_s=NOW + 9, gpus=("g0",))
+    assert plan_job_actions([new, assigned("a.1", 7, "a", run=False)], [stopping], NOW, StartCapacity()) == []
 
 
 def test_a_gpu_shared_by_decision_of_the_cluster_is_no_obstacle() -> None:
     new = assigned("b.1", 9, "b", gpus=("g0",))
-    running = LocalJob("a.1", 7, "a", Phase.RUNNING, gpus=("g0",))
-    assert [a.kind for a in plan([new, assigned("a.1", 7, "a", started=True)], [running], NOW, Capacity())] == [
-        ActionKind.START
-    ]
+    running = LocalJob("a.1", 7, "a", LocalJobPhase.RUNNING, gpus=("g0",))
+    assert [
+        a.kind for a in plan_job_actions([new, assigned("a.1", 7, "a", started=True)], [running], NOW, StartCapacity())
+    ] == [ActionKind.START]
 
 
 def test_node_never_starts_more_jobs_than_its_limit() -> None:
-    waiting = LocalJob("a.1", 7, "a", Phase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
+    waiting = LocalJob("a.1", 7, "a", LocalJobPhase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
     desired = [assigned("a.1", 7, "a", started=True), *(assigned(f"w{i}.1", 20 + i, f"w{i}") for i in range(5))]
-    assert [a.job for a in plan(desired, [waiting], NOW, Capacity(starts=3))] == ["a.1", "w0.1", "w1.1"]
-    assert [a.job for a in plan(desired, [waiting], NOW, Capacity(processes=3))] == ["a.1", "w0.1", "w1.1"]
-    assert [a.job for a in plan(desired, [waiting], NOW, Capacity(fresh=1))] == ["a.1", "w0.1"]
+    assert [a.job for a in plan_job_actions(desired, [waiting], NOW, StartCapacity(starts=3))] == [
+        "a.1",
+        "w0.1",
+        "w1.1",
+    ]
+    assert [a.job for a in plan_job_actions(desired, [waiting], NOW, StartCapacity(processes=3))] == [
+        "a.1",
+        "w0.1",
+        "w1.1",
+    ]
+    assert [a.job for a in plan_job_actions(desired, [waiting], NOW, StartCapacity(fresh=1))] == ["a.1", "w0.1"]
 
 
 def test_no_attempt_of_an_item_begins_while_another_one_waits() -> None:
-    waiting = LocalJob("w.1", 7, "w", Phase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
-    assert [a.kind for a in plan([assigned("w.2", 9, "w")], [waiting], NOW, Capacity())] == [ActionKind.FORGET]
+    waiting = LocalJob("w.1", 7, "w", LocalJobPhase.WAITING, due_s=NOW, lease_ends_s=NOW + 60)
+    assert [a.kind for a in plan_job_actions([assigned("w.2", 9, "w")], [waiting], NOW, StartCapacity())] == [
+        ActionKind.FORGET
+    ]
 
 
 def test_starts_follow_stops_in_assignment_order_within_the_limits() -> None:
     desired = [assigned(f"w{i}.1", 20 - i, f"w{i}") for i in range(10)] + [assigned("s.1", 1, "s", run=False)]
-    actual = [LocalJob("x.1", 2, "x", Phase.RUNNING), LocalJob("s.1", 1, "s", Phase.RUNNING)]
-    actions = plan(desired, actual, NOW, Capacity(processes=5, starts=9))
+    actual = [LocalJob("x.1", 2, "x", LocalJobPhase.RUNNING), LocalJob("s.1", 1, "s", LocalJobPhase.RUNNING)]
+    actions = plan_job_actions(desired, actual, NOW, StartCapacity(processes=5, starts=9))
     assert [a.kind for a in actions] == [
         ActionKind.KILL,
         ActionKind.STOP,
@@ -209,10 +269,12 @@ def test_starts_follow_stops_in_assignment_order_within_the_limits() -> None:
 
 def test_a_plan_that_was_performed_leaves_nothing_to_do() -> None:
     desired = [assigned(f"w{i}.1", i, f"w{i}", run=i % 2 == 0) for i in range(20)]
-    first = plan(desired, [], NOW, Capacity())
+    first = plan_job_actions(desired, [], NOW, StartCapacity())
     assert len(first) == 20
     after = [
-        LocalJob(a.job, a.fence, a.job[:-2], Phase.PREPARING if a.kind is ActionKind.START else Phase.ENDED)
+        LocalJob(
+            a.job, a.fence, a.job[:-2], LocalJobPhase.PREPARING if a.kind is ActionKind.START else LocalJobPhase.ENDED
+        )
         for a in first
     ]
-    assert plan(desired, after, NOW, Capacity()) == []
+    assert plan_job_actions(desired, after, NOW, StartCapacity()) == []

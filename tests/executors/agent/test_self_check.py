@@ -19,7 +19,7 @@ from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_tes
 from executors.drivers.local import LocalDriver
 from executors.process import control as process_control
 from executors.process import shim
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
 from tests.executors.agents import GAMES, OPTIONS, Node, node, program
@@ -37,7 +37,7 @@ def unforeseen(monkeypatch: pytest.MonkeyPatch) -> str:
     def start(*_: Any) -> None:
         raise NotImplementedError("setsid unavailable " + "x" * 500)
 
-    monkeypatch.setattr(process_control, "start", start)
+    monkeypatch.setattr(process_control, "start_shim", start)
     return "setsid unavailable"
 
 
@@ -60,7 +60,7 @@ async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gon
         await eventually(lambda: refusal(one))
         assert refusal(one).startswith(FAILURE_PREFIX)
         assert len(refusal(one)) <= MAX_REASON_CHARS
-        assert [alarm.kind for alarm in alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
+        assert [alarm.kind for alarm in active_alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
         monkeypatch.undo()
         await eventually(lambda: not refusal(one))
         one.granted(program(GAMES))
@@ -116,7 +116,7 @@ async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) ->
         probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
         with pytest.raises(ProbeError, match=r"\b0\.5\b"):
             await probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)})
-    await eventually(lambda: not shim.find_marked(str(tmp_path), "PROBE"))
+    await eventually(lambda: not shim.find_job_pids(str(tmp_path), "PROBE"))
     assert not list((tmp_path / "jobs").iterdir())
 
 

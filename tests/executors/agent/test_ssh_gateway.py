@@ -51,7 +51,7 @@ async def taken_by_another(one: Site) -> int:
 
 
 def owner(one: Site) -> int:
-    return (shim.read_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
+    return (shim.read_json_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
 
 
 async def test_disconnected_gateway_does_not_reclaim_a_host(

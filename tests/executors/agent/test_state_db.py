@@ -19,16 +19,16 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.
     a, b = again.entries()
     assert (a.job, a.fence, a.assignment, a.folder) == ("a.1", 5, b"assignment", "/j/a")
-    assert (a.process, a.started_at_s, a.stop_cause, a.reported) == (
+    assert (a.process, a.started_at_s, a.stop_cause, a.mark_job_reported) == (
         ProcessIdentity("boot", 99, 1234),
         12.5,
         "timeout",
         False,
     )
     assert b.process == ProcessIdentity("boot", 0, 0)
-    again.reported("a.1", 5)
+    again.mark_job_reported("a.1", 5)
     again.forget("b.1", 6)
-    assert [(e.job, e.reported) for e in again.entries()] == [("a.1", True)]
+    assert [(e.job, e.mark_job_reported) for e in again.entries()] == [("a.1", True)]
     again.close()
     state_db.close()
 
@@ -36,8 +36,8 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
 def test_the_index_acted_on_never_goes_back(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
     assert state_db.index == 0
-    state_db.record_index(40)
-    state_db.record_index(30)
+    state_db.record_log_index(40)
+    state_db.record_log_index(30)
     assert state_db.index == 40
     state_db.close()
 
@@ -45,7 +45,7 @@ def test_the_index_acted_on_never_goes_back(tmp_path: Path) -> None:
 def test_index_is_reset_in_another_cluster(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
     state_db.set_cluster("one")
-    state_db.record_index(40)
+    state_db.record_log_index(40)
     state_db.set_cluster("one")
     assert state_db.index == 40
     state_db.set_cluster("two")

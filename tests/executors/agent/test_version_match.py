@@ -11,7 +11,15 @@ import msgspec
 import pytest
 
 from executors.agent import version_match
-from executors.agent.version_match import MatchError, Side, Stopped, build_match_result, opening, play_out, seatings
+from executors.agent.version_match import (
+    MatchError,
+    MatchSide,
+    MatchStopped,
+    build_match_result,
+    play_game_to_end,
+    random_unused_opening,
+    seat_assignments,
+)
 from executors.engines.protocol import Turn
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from statemachine.settings.templates import Template
@@ -29,7 +37,7 @@ def takes_one(folder: Path) -> Template:
 
 def run(folder: Path, a: Template, b: Template, groups: int = 6) -> dict:
     (folder / "model").write_text("none")
-    sides = msgspec.json.encode([Side(a, "sticks_2p"), Side(b, "sticks_2p")]).decode()
+    sides = msgspec.json.encode([MatchSide(a, "sticks_2p"), MatchSide(b, "sticks_2p")]).decode()
     words = ("--sides", sides, "--a", str(folder / "model"), "--b", str(folder / "model"), "--groups", str(groups))
     version_match.main(words, folder)
     return json.loads((folder / "result.json").read_text())
@@ -64,10 +72,10 @@ def test_what_was_played_before_a_match_was_stopped_counts(tmp_path: Path, monke
     def ends(*given: object) -> str:
         left[0] -= 1
         if left[0] < 0:
-            raise Stopped
+            raise MatchStopped
         return "a"
 
-    monkeypatch.setattr(version_match, "play_out", ends)
+    monkeypatch.setattr(version_match, "play_game_to_end", ends)
     found = run(tmp_path, sticks.program(tmp_path), sticks.program(tmp_path))
     assert (found["stopped"], found["counts"]) == (True, {"games": 2, "groups": 1})
     left[0] = 1
@@ -103,9 +111,9 @@ def count_to(end: int, players: int, asked: list[str]):
 
 @pytest.mark.parametrize("players", [2, 3, 4])
 def test_each_move_is_asked_once_of_the_side_whose_turn_it_is(players: int) -> None:
-    for seats in seatings(players):
+    for seats in seat_assignments(players):
         asked: list[str] = []
-        winner = play_out(count_to(9, players, asked), seats, ("1", "1"))
+        winner = play_game_to_end(count_to(9, players, asked), seats, ("1", "1"))
         assert "".join(asked[:-1]) == "".join(seats[n % players] for n in range(2, 9))
         assert winner == seats[8 % players]
 
@@ -115,13 +123,13 @@ def test_all_openings_of_a_match_are_different_until_there_are_no_more() -> None
     ask, random = count_to(8, 2, []), Random(1)
     with pytest.raises(MatchError) as exhausted:
         while True:
-            opening(ask, random, dealt)
+            random_unused_opening(ask, random, dealt)
     assert len(dealt) > 10
     assert str(len(dealt)) in str(exhausted.value)
 
 
 def test_groups_are_counted_as_evaluations_count_them() -> None:
-    assert build_match_result([["a", "b", "a", "", "b", "b"]], seatings(3)) == {
+    assert build_match_result([["a", "b", "a", "", "b", "b"]], seat_assignments(3)) == {
         "counts": {"games": 6, "groups": 1},
         "tally": [
             {"seats_a": 1, "seats_b": 2, "wins_a": 2, "wins_b": 1, "draws": 0},

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.engines.heuristic_weights import MAX_ABS_WEIGHT, decode, encode, search_space
+from executors.engines.heuristic_weights import MAX_ABS_WEIGHT, decode_weights, encode_weights, search_space
 from executors.engines.modes import weight_arguments
 
 SELFPLAY = ("{python}", "-m", "executors.workloads.selfplay")
@@ -16,13 +16,13 @@ SELFPLAY = ("{python}", "-m", "executors.workloads.selfplay")
 
 @given(st.dictionaries(st.text(max_size=20), st.floats(-MAX_ABS_WEIGHT, MAX_ABS_WEIGHT), max_size=8))
 def test_weights_are_read_as_they_were_written(weights: dict[str, float]) -> None:
-    assert decode(encode({name: repr(value) for name, value in weights.items()})) == weights
+    assert decode_weights(encode_weights({name: repr(value) for name, value in weights.items()})) == weights
 
 
 @given(st.binary(max_size=60) | st.text(max_size=60) | st.just('{"profiles":{"best":{"weights":{"a":1e7}}}}'))
 def test_anything_else_is_refused_with_one_error(text: bytes | str) -> None:
     with contextlib.suppress(ValueError):
-        pytest.fail(f"{decode(text)} was read from {text!r}")
+        pytest.fail(f"{decode_weights(text)} was read from {text!r}")
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.game_records.duplicates import MOVES, duplicate_games_error, game_digests
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import NoResult, collect_result
+from executors.results.collect import NoUsableResult, collect_result
 from executors.results.outcome import decode_result
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.state_machine import CONFIG, claimable, claimed, completed, given
@@ -51,7 +51,7 @@ def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
     assert result.counts == {"games": 3}
     assert MOVES in result.metrics
     wrong = Template(argv=("p",), outputs=(replace(RULE, distinct="turns"),))
-    with pytest.raises(NoResult, match="turns"):
+    with pytest.raises(NoUsableResult, match="turns"):
         collect_result(tmp_path, wrong, ENDED, "", bytes)
 
 

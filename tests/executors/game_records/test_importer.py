@@ -17,8 +17,8 @@ from executors.game_records.importer import (
     SKIP_OTHER_CONFIG,
     SKIP_UNREADABLE,
     GameFile,
-    NoGames,
-    UnknownFormat,
+    GameImportError,
+    UnknownFormatError,
     distribute_game_count,
     read,
 )
@@ -120,7 +120,7 @@ def test_the_table_and_the_condition_of_a_template_are_used(folder: Path) -> Non
     made.commit()
     made.close()
     assert look(path, OutputRule("x.db", "games", count="rows:matches:state=over", unit="games")).games == 2
-    with pytest.raises(NoGames, match=r"'games'.*matches"):
+    with pytest.raises(GameImportError, match=r"'games'.*matches"):
         look(path)
 
 
@@ -135,11 +135,11 @@ def test_a_file_of_the_built_in_programs_is_read_without_a_rule(folder: Path) ->
 @pytest.mark.parametrize(
     ("content", "kind"),
     [
-        (b"", NoGames),
-        (b" \n", NoGames),
-        (b"\x80\x04\x00\x95", UnknownFormat),
-        (b"PK\x03\x04 torn", UnknownFormat),
-        (b"SQLite format 3\0" + b"x" * 200, NoGames),
+        (b"", GameImportError),
+        (b" \n", GameImportError),
+        (b"\x80\x04\x00\x95", UnknownFormatError),
+        (b"PK\x03\x04 torn", UnknownFormatError),
+        (b"SQLite format 3\0" + b"x" * 200, GameImportError),
     ],
 )
 def test_a_file_without_games_differs_from_one_of_an_unknown_format(
@@ -154,7 +154,7 @@ def test_a_file_without_games_differs_from_one_of_an_unknown_format(
 
 def test_path_that_is_not_a_file_is_rejected(folder: Path) -> None:
     for path in (folder, folder / "none"):
-        with pytest.raises(NoGames, match="directory"):
+        with pytest.raises(GameImportError, match="directory"):
             look(path)
 
 

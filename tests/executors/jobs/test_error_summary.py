@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from executors.jobs.error_summary import MAX_CHARS, combine, summarize
+from executors.jobs.error_summary import MAX_CHARS, combine_stderr_and_stdout, summarize
 
 HOW = "it exited with code 1"
 TRACEBACK = """Traceback (most recent call last):
@@ -58,8 +58,10 @@ def test_an_exception_of_a_group_is_found_in_what_python_prints() -> None:
 
 def test_stdout_is_quoted_where_stderr_does_not_say_what_is_wrong() -> None:
     warning = "play.py:3: UserWarning: an unknown setting\n  warnings.warn(text)\n"
-    assert summarize(HOW, combine(warning, "begun\nno such board: hex9\n")).startswith(f"{HOW}: no such board: hex9\n")
-    assert "UserWarning" in combine(warning, "begun\n")
-    assert combine(TRACEBACK, "begun\n") == TRACEBACK
-    assert combine("", "begun\n") == "begun"
-    assert combine(warning, " ") == warning
+    assert summarize(HOW, combine_stderr_and_stdout(warning, "begun\nno such board: hex9\n")).startswith(
+        f"{HOW}: no such board: hex9\n"
+    )
+    assert "UserWarning" in combine_stderr_and_stdout(warning, "begun\n")
+    assert combine_stderr_and_stdout(TRACEBACK, "begun\n") == TRACEBACK
+    assert combine_stderr_and_stdout("", "begun\n") == "begun"
+    assert combine_stderr_and_stdout(warning, " ") == warning

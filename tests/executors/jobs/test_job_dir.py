@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.job_dir import PROGRESS_WINDOW_BYTES, JobDir, file_name, sweep_checkpoints
+from executors.jobs.job_dir import PROGRESS_WINDOW_BYTES, JobDir, delete_stale_checkpoints, id_to_file_name
 from executors.process import control as process_control
 from executors.results.progress import ProgressReader
 from executors.storage.file_copies import link_or_copy, remove_tree
@@ -102,15 +102,15 @@ def test_an_output_is_a_plain_file_below_out(folder: JobDir, tmp_path: Path) -> 
 
 def test_nobody_else_may_look_into_the_folders_of_jobs(tmp_path: Path) -> None:
     (tmp_path / "jobs").mkdir(mode=0o755)  # an earlier release made it
-    process_control.private_dir(tmp_path / "jobs")
-    process_control.private_dir(tmp_path / "jobs" / "j-1")
-    process_control.private_file(tmp_path / "ledger")
+    process_control.ensure_private_dir(tmp_path / "jobs")
+    process_control.ensure_private_dir(tmp_path / "jobs" / "j-1")
+    process_control.ensure_private_file(tmp_path / "ledger")
     modes = [(tmp_path / name).stat().st_mode & 0o777 for name in ("jobs", "jobs/j-1", "ledger")]
     assert modes == [0o700, 0o700, 0o600]
 
 
 def test_ids_become_single_path_components() -> None:
-    assert file_name("a/b:c@d+e.f-1") == "a%2Fb:c@d+e.f-1"
+    assert id_to_file_name("a/b:c@d+e.f-1") == "a%2Fb:c@d+e.f-1"
 
 
 def test_stale_checkpoint_is_deleted_unless_its_item_is_running(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_stale_checkpoint_is_deleted_unless_its_item_is_running(tmp_path: Path) 
     (tmp_path / "checkpoints" / "written" / "state").write_text("x")
     for path in (tmp_path / "checkpoints").iterdir():
         os.utime(path, (1000, 1000))
-    assert sweep_checkpoints(tmp_path, ["running"], 3600) == [tmp_path / "checkpoints" / "old"]
+    assert delete_stale_checkpoints(tmp_path, ["running"], 3600) == [tmp_path / "checkpoints" / "old"]
 
 
 def test_what_a_program_made_read_only_is_deleted_and_what_its_links_lead_to_is_left_alone() -> None:

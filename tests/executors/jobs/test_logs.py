@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.logs import REPEAT_BYTES, Logs, NoLogs, last_output
+from executors.jobs.logs import REPEAT_BYTES, JobLogReader, JobLogsNotFound, last_output
 
 
 def folder(data: Path, name: str, stdout: str = "", ended_s: float | None = None) -> Path:
@@ -21,26 +21,26 @@ def folder(data: Path, name: str, stdout: str = "", ended_s: float | None = None
 
 def test_the_last_lines_are_shown(tmp_path: Path) -> None:
     folder(tmp_path, "a.1-3", "".join(f"line {i}\n" for i in range(1000)))
-    assert Logs(tmp_path).tail("a.1", lines=2) == "line 998\nline 999\n"
-    assert Logs(tmp_path).tail("a.1", lines=0) == ""
+    assert JobLogReader(tmp_path).tail("a.1", lines=2) == "line 998\nline 999\n"
+    assert JobLogReader(tmp_path).tail("a.1", lines=0) == ""
 
 
 def test_a_tail_reaches_into_the_older_half(tmp_path: Path) -> None:
     path = folder(tmp_path, "a.1-3", "new\n")
     (path / "stdout.log.1").write_text("older\nold\n")
-    assert Logs(tmp_path).tail("a.1", lines=2) == "old\nnew\n"
+    assert JobLogReader(tmp_path).tail("a.1", lines=2) == "old\nnew\n"
 
 
 def test_a_job_with_slashes_has_a_folder_and_the_highest_fence_wins(tmp_path: Path) -> None:
     folder(tmp_path, "x%2Fy.1-9", "nine\n")
     folder(tmp_path, "x%2Fy.1-10", "ten\n")
-    assert Logs(tmp_path).tail("x/y.1") == "ten\n"
+    assert JobLogReader(tmp_path).tail("x/y.1") == "ten\n"
 
 
 def test_a_job_that_was_never_here_is_named(tmp_path: Path) -> None:
     folder(tmp_path, "a.11-3")
-    with pytest.raises(NoLogs, match=r"a\.1"):
-        Logs(tmp_path).tail("a.1")
+    with pytest.raises(JobLogsNotFound, match=r"a\.1"):
+        JobLogReader(tmp_path).tail("a.1")
 
 
 def test_following_shows_everything_until_the_attempt_has_ended(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ def test_following_shows_everything_until_the_attempt_has_ended(tmp_path: Path) 
 
     async def go() -> bytes:
         seen = b""
-        async for chunk in Logs(tmp_path).follow("a.1", poll_s=0.01):
+        async for chunk in JobLogReader(tmp_path).follow("a.1", poll_s=0.01):
             seen += chunk
             if seen == b"one\n":
                 with (path / "stdout.log").open("a") as file:
@@ -68,7 +68,7 @@ def test_old_folders_go_first_and_kept_ones_stay(tmp_path: Path) -> None:
     big = folder(tmp_path, "big-2", "x" * 5000, ended_s=now - 50)
     new = folder(tmp_path, "new-3", "x" * 10, ended_s=now - 10)
     live = folder(tmp_path, "live-4", "x" * 9000, ended_s=now - 5000)
-    assert Logs(tmp_path).sweep([live], max_age_s=500, max_bytes=2000) == [old, big]
+    assert JobLogReader(tmp_path).sweep([live], max_age_s=500, max_bytes=2000) == [old, big]
     assert new.exists()
     assert live.exists()
 
@@ -77,7 +77,7 @@ def test_log_truncated_while_unread_repeats_only_its_tail(tmp_path: Path) -> Non
     folder(tmp_path, "a.1-3", "x" * (REPEAT_BYTES + 10) + "end\n", ended_s=1.0)
 
     async def rest(offset: int) -> bytes:
-        return b"".join([chunk async for chunk in Logs(tmp_path).follow("a.1", offset=offset)])
+        return b"".join([chunk async for chunk in JobLogReader(tmp_path).follow("a.1", offset=offset)])
 
     assert asyncio.run(rest(REPEAT_BYTES + 10)) == b"end\n"
     assert asyncio.run(rest(10 * REPEAT_BYTES)) == b"x" * (REPEAT_BYTES - 4) + b"end\n"

@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 import regex
 
-from executors.jobs.output_patterns import MAX_LINE_CHARS, last_match, matches, search, slow_pattern_errors
+from executors.jobs.output_patterns import (
+    MAX_LINE_CHARS,
+    any_line_matches,
+    last_match,
+    search_line_with_timeout,
+    slow_pattern_errors,
+)
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 
@@ -38,7 +44,7 @@ def test_other_threads_run_while_a_slow_pattern_is_matched_and_its_time_is_limit
 
     thread = threading.Thread(target=count)
     thread.start()
-    assert search(regex.compile("(?:a|a)+b"), "a" * MAX_LINE_CHARS) is None
+    assert search_line_with_timeout(regex.compile("(?:a|a)+b"), "a" * MAX_LINE_CHARS) is None
     ended.set()
     thread.join()
     assert len(turns) > 10
@@ -76,5 +82,5 @@ def test_scan_of_nonmatching_lines_is_bounded() -> None:
 
 
 def test_text_matches_if_any_line_matches() -> None:
-    assert matches("^busy$", "hello\nbusy\n")
-    assert not matches("hello.busy", "hello\nbusy\n")
+    assert any_line_matches("^busy$", "hello\nbusy\n")
+    assert not any_line_matches("hello.busy", "hello\nbusy\n")

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.project_build import BuildFailed, build
+from executors.jobs.project_build import BuildFailed, run_build_commands
 
 
 def test_commands_run_in_the_files_until_one_fails_which_is_named_with_its_reason(tmp_path: Path) -> None:
     folder, log = tmp_path / "tree", tmp_path / "build.log"
     folder.mkdir()
-    build(folder, ["echo $WHAT > made", "cat made"], log, {**os.environ, "WHAT": "a library"})
+    run_build_commands(folder, ["echo $WHAT > made", "cat made"], log, {**os.environ, "WHAT": "a library"})
     assert log.read_text() == "$ echo $WHAT > made\n$ cat made\na library\n"
     with pytest.raises(BuildFailed, match=r"cat lost.*\b1\b.*cat: lost"):
-        build(folder, ["true", "cat lost", "touch never"], log, os.environ)
+        run_build_commands(folder, ["true", "cat lost", "touch never"], log, os.environ)
     assert not (folder / "never").exists()
     with pytest.raises(BuildFailed, match=r"(?<!-)\b9\b"):
-        build(folder, ["kill -9 $$"], log, os.environ)
+        run_build_commands(folder, ["kill -9 $$"], log, os.environ)

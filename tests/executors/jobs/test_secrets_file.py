@@ -9,7 +9,7 @@ import pytest
 
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs import secrets_file
-from executors.text.files import BadText
+from executors.text.files import InvalidTextError
 from statemachine.schema.work import WorkStatus
 from tests.executors.agents import OPTIONS, node, program
 from tests.executors.memory import eventually
@@ -52,7 +52,7 @@ def test_invalid_secrets_file_is_rejected_without_quoting_it(tmp_path: Path, tex
     path = tmp_path / "programs.env"
     path.touch(mode=0o600)
     path.write_text(text)
-    with pytest.raises(BadText, match=words) as raised:
+    with pytest.raises(InvalidTextError, match=words) as raised:
         secrets_file.read(path)
     assert "hidden" not in str(raised.value)
 

@@ -7,14 +7,14 @@ import pytest
 
 from executors.jobs import templates
 from executors.jobs.templates import (
-    Paths,
+    JobPaths,
     TemplateError,
-    list_file,
-    list_prefixes,
+    input_list_file_name,
+    input_list_prefixes,
     missing_placeholders,
-    parameters,
     render,
     seed_for_work,
+    used_parameter_names,
     validate,
 )
 from statemachine.commands.work import AddWork
@@ -23,7 +23,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 WORK = AddWork("w1", "selfplay", config="square8_2p", params={"games": "50", "model": "by-parameter"})
-PATHS = Paths(
+PATHS = JobPaths(
     job_dir=Path("/j"),
     python="/usr/bin/python",
     inputs={"net": Path("/j/inputs/net"), "model": Path("/j/inputs/model")},
@@ -121,8 +121,8 @@ def test_the_seed_belongs_to_the_item_and_not_to_the_attempt() -> None:
 
 def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
     template = Template(argv=("p", "--l={inputs:games/a}"), env={"X": "{inputs:data}"}, cwd="{inputs:}")
-    assert list_prefixes(template) == ("", "data", "games/a")
-    assert list_file("games/a") == "inputs-games%2Fa.txt"
+    assert input_list_prefixes(template) == ("", "data", "games/a")
+    assert input_list_file_name("games/a") == "inputs-games%2Fa.txt"
 
 
 @pytest.mark.parametrize(
@@ -163,10 +163,10 @@ def test_board_and_players_come_from_the_config_unless_the_item_names_them() -> 
 
 def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
     template = Template(argv=("p", "--db={each:games}", "x"))
-    files = Paths(Path("/j"), "py", {n: Path("/i") / n for n in ("games-1", "games-0", "m")})
+    files = JobPaths(Path("/j"), "py", {n: Path("/i") / n for n in ("games-1", "games-0", "m")})
     argv = templates.render(template, AddWork("w", "t"), job(), files, {}).argv
     assert argv == ("p", "--db=/i/games-0", "--db=/i/games-1", "x")
-    none = Paths(Path("/j"), "py")
+    none = JobPaths(Path("/j"), "py")
     assert templates.render(template, AddWork("w", "t"), job(), none, {}).argv == ("p", "x")
     assert templates.render(template, AddWork("w", "t", params={"games": "g"}), job(), none, {}).argv[1] == "--db=g"
     assert validate(template) == []
@@ -178,7 +178,7 @@ def test_input_gets_the_file_extension_that_the_program_requires() -> None:
     template = Template(argv=("p", "{each:a:.pth}", "{b:.pth}"))
     files = {"a": Path("/store/12")}
     assert templates.input_files(template, files) == {"a": Path("/store/12"), "a.pth": Path("/store/12")}
-    paths = Paths(Path("/j"), "py", {"a": Path("/j/inputs/a")})
+    paths = JobPaths(Path("/j"), "py", {"a": Path("/j/inputs/a")})
     argv = templates.render(template, AddWork("w", "t", params={"b": "heuristic"}), job(), paths, {}).argv
     assert argv == ("p", "/j/inputs/a.pth", "heuristic")
 
@@ -206,4 +206,4 @@ def test_the_parameters_of_a_template_are_what_it_asks_for_and_its_defaults():
         env={"A": "{a}"},
         defaults={"steps": "1"},
     )
-    assert parameters(template) == {"games", "model", "net", "a", "steps"}
+    assert used_parameter_names(template) == {"games", "model", "net", "a", "steps"}

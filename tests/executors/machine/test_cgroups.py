@@ -79,5 +79,5 @@ def test_groups_of_version_1_count_as_well(groups: Path) -> None:
 
 def test_the_facts_of_a_node_are_those_of_its_container(groups: Path) -> None:
     have(groups, "0::/", cpu_dot_max="200000 100000", memory_dot_max=str(GIB // 8))
-    facts = host.facts(groups)
+    facts = host.read_host_facts(groups)
     assert (facts.cpu_cores, facts.ram_bytes) == (2, GIB // 8)

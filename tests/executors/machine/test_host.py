@@ -12,7 +12,7 @@ from executors.process import shim
 
 
 def test_the_facts_of_this_machine_are_plausible(tmp_path: Path) -> None:
-    facts = host.facts(tmp_path)
+    facts = host.read_host_facts(tmp_path)
     assert facts.cpu_cores >= 1
     assert facts.ram_bytes > 100 * 1024**2
     assert facts.disk_bytes > 0
@@ -24,7 +24,7 @@ def test_the_boot_id_is_the_same_for_every_process_of_a_boot() -> None:
 
 
 def test_the_boot_clock_moves_forward() -> None:
-    first = shim.boot_s()
+    first = shim.seconds_since_boot()
     assert host.HostClock().boot_s() >= first > 0
 
 

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from executors.machine.owner_hours import DAYS, OwnerHours
-from executors.machine.preemption_notice import PreemptionNotice
+from executors.machine.preemption_notice import PreemptionNoticePoller
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
@@ -92,7 +92,7 @@ def test_a_span_is_given_on_its_day_and_no_longer(begin: int, end: int, day: int
 async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_later(tmp_path: Path) -> None:
     now = [at("Mon 12:00")]
 
-    notice = PreemptionNotice(hours=OwnerHours("20:00-08:00"), now=lambda: now[0])
+    notice = PreemptionNoticePoller(hours=OwnerHours("20:00-08:00"), now=lambda: now[0])
     options = replace(OPTIONS, notice=notice, notice_every_s=0.05, upkeep_every_s=0.05)
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster

@@ -21,8 +21,8 @@ import pytest
 from msgspec.structs import replace as replace_struct
 
 from executors.machine import preemption_notice
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.preemption_notice import PreemptionNotice
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.preemption_notice import PreemptionNoticePoller
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PREEMPTED
 from statemachine.schema.work import WorkStatus
@@ -65,7 +65,7 @@ def metadata(status: int, text: str, name: str = "", google: bool = False) -> It
 
 def test_a_file_that_appears_is_a_notice(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
-    notice = PreemptionNotice(file)
+    notice = PreemptionNoticePoller(file)
     assert asyncio.run(notice.poll()) == ""
     file.write_text("in 120 s\nand more\n")
     assert asyncio.run(notice.poll()) == f"{PREEMPTED}: in 120 s"
@@ -83,7 +83,7 @@ def test_a_file_that_appears_is_a_notice(tmp_path: Path) -> None:
     ],
 )
 def test_a_command_that_exits_with_0_is_a_notice(command: str, said: str) -> None:
-    found = asyncio.run(PreemptionNotice(command=command).poll())
+    found = asyncio.run(PreemptionNoticePoller(command=command).poll())
     assert found.endswith(said) if said else found == ""
 
 
@@ -104,7 +104,7 @@ def test_a_command_that_exits_with_0_is_a_notice(command: str, said: str) -> Non
 )
 def test_any_nonnegative_url_response_is_a_notice(status: int, text: str, said: str) -> None:
     with metadata(status, text) as (url, flavors):
-        found = asyncio.run(PreemptionNotice(url=url).poll())
+        found = asyncio.run(PreemptionNoticePoller(url=url).poll())
     assert said in found if said else found == ""
     assert flavors == ["Google", "true"]
 
@@ -138,29 +138,29 @@ def test_of_azures_events_only_the_end_of_this_machine_is_a_notice(
     events: tuple[tuple[str, str, str], ...], name: str, said: str
 ) -> None:
     with metadata(200, azure(*events), name) as (url, _):
-        found = asyncio.run(PreemptionNotice(url=url).poll())
+        found = asyncio.run(PreemptionNoticePoller(url=url).poll())
     assert said in found if said else found == ""
 
 
 def test_notice_includes_the_time_left_if_the_provider_gives_it() -> None:
-    async def left(notice: PreemptionNotice) -> float | None:
+    async def left(notice: PreemptionNoticePoller) -> float | None:
         assert await notice.poll()
         return notice.left_s
 
     with metadata(200, "TRUE", google=True) as (url, _):
-        assert asyncio.run(left(PreemptionNotice(url=url))) == 30.0
+        assert asyncio.run(left(PreemptionNoticePoller(url=url))) == 30.0
     soon = format_datetime(datetime.now(UTC) + timedelta(hours=1), usegmt=True)
     with metadata(200, azure(("Preempt", "gpu_0", soon)), "gpu_0") as (url, _):
-        assert 3000 < (asyncio.run(left(PreemptionNotice(url=url))) or 0) <= 3600
+        assert 3000 < (asyncio.run(left(PreemptionNoticePoller(url=url))) or 0) <= 3600
     amazon = json.dumps({"action": "terminate", "time": f"{datetime.now(UTC) + timedelta(hours=1):%Y-%m-%dT%H:%M:%SZ}"})
-    assert 3000 < (asyncio.run(left(PreemptionNotice(command=f"echo '{amazon}'"))) or 0) <= 3600
+    assert 3000 < (asyncio.run(left(PreemptionNoticePoller(command=f"echo '{amazon}'"))) or 0) <= 3600
     for text in ("soon", '{"time": 5}', '{"time": "soon"}', '{"NotBefore": "soon"}'):
-        assert asyncio.run(left(PreemptionNotice(command=f"echo '{text}'"))) is None
+        assert asyncio.run(left(PreemptionNoticePoller(command=f"echo '{text}'"))) is None
 
 
 def test_time_left_counts_from_first_detection_by_default(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
-    notice = PreemptionNotice(file, lasts_s=120.0)
+    notice = PreemptionNoticePoller(file, lasts_s=120.0)
 
     async def go() -> None:
         file.touch()
@@ -177,7 +177,7 @@ def test_time_left_counts_from_first_detection_by_default(tmp_path: Path) -> Non
 
     asyncio.run(go())
     with metadata(200, "TRUE", google=True) as (url, _):
-        longer = PreemptionNotice(url=url, lasts_s=150.0)
+        longer = PreemptionNoticePoller(url=url, lasts_s=150.0)
         assert asyncio.run(longer.poll())
         assert longer.left_s == 150.0
 
@@ -228,14 +228,14 @@ def amazon() -> Iterator[tuple[str, type[Amazon]]]:
 def test_amazons_notice_is_read_with_a_token_that_is_asked_for_when_it_is_needed() -> None:
     with amazon() as (url, server):
         server.reached.set()
-        notice = PreemptionNotice(url=f"{url}/latest/meta-data/spot/instance-action")
+        notice = PreemptionNoticePoller(url=f"{url}/latest/meta-data/spot/instance-action")
         for _ in range(2):
             assert "terminate" in asyncio.run(notice.poll())
             assert (notice.left_s or 0) > 1e6
         assert server.asked == ["GET", "PUT /latest/api/token", "GET", "GET"]
         server.token = "t2"  # the first one has expired
         assert "terminate" in asyncio.run(notice.poll())
-        assert asyncio.run(PreemptionNotice(url=f"{url}/mine").poll()) == ""
+        assert asyncio.run(PreemptionNoticePoller(url=f"{url}/mine").poll()) == ""
         assert server.asked[-1] == "GET", "only Amazon has tokens for anybody"
 
 
@@ -245,7 +245,7 @@ def test_token_timeout_is_reported_once_with_the_fix(
     # Only the request that is never answered gets a short time limit.
     monkeypatch.setattr(httpx.AsyncClient, "put", partialmethod(httpx.AsyncClient.put, timeout=0.05))
     with amazon() as (url, _):
-        notice = PreemptionNotice(url=f"{url}/latest/meta-data/spot/instance-action")
+        notice = PreemptionNoticePoller(url=f"{url}/latest/meta-data/spot/instance-action")
         for _ in range(2):
             assert asyncio.run(notice.poll()) == ""
     (message,) = caplog.messages
@@ -258,7 +258,7 @@ def test_a_command_that_does_not_answer_leaves_nothing_behind(
 ) -> None:
     monkeypatch.setattr(preemption_notice, "QUERY_TIMEOUT_S", 0.3)
     command = f"sh -c 'cd {tmp_path}; {how}'"
-    assert asyncio.run(PreemptionNotice(command=command).poll()) == ""
+    assert asyncio.run(PreemptionNoticePoller(command=command).poll()) == ""
 
     def left() -> list[int]:
         return [p.pid for p in psutil.process_iter(["cwd"]) if p.info["cwd"] == str(tmp_path)]
@@ -267,7 +267,7 @@ def test_a_command_that_does_not_answer_leaves_nothing_behind(
 
 
 def test_unresponsive_url_is_not_a_notice() -> None:
-    assert asyncio.run(PreemptionNotice(url="http://127.0.0.1:1/none").poll()) == ""
+    assert asyncio.run(PreemptionNoticePoller(url="http://127.0.0.1:1/none").poll()) == ""
 
 
 @pytest.mark.parametrize(
@@ -275,20 +275,20 @@ def test_unresponsive_url_is_not_a_notice() -> None:
 )
 def test_no_log_line_shows_the_password_or_key_of_a_url(url: str, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    assert asyncio.run(PreemptionNotice(url=url).poll()) == ""
+    assert asyncio.run(PreemptionNoticePoller(url=url).poll()) == ""
     assert "event=notice_not_asked" in caplog.text
     assert "cret" not in caplog.text
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "http://xn--/", "http://\x01/", "http://" + "a" * 70_000])
 def test_invalid_url_is_not_a_notice_and_stops_nothing(url: str) -> None:
-    assert asyncio.run(PreemptionNotice(url=url).poll()) == ""
+    assert asyncio.run(PreemptionNoticePoller(url=url).poll()) == ""
 
 
 async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
 
-    options = replace(OPTIONS, notice=PreemptionNotice(file), notice_every_s=0.05)
+    options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.05)
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
         cluster.setting("template/counts", program(COUNTS))
@@ -318,7 +318,7 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
 ) -> None:
     file = tmp_path / "terminate"
 
-    class Short(PreemptionNotice):
+    class Short(PreemptionNoticePoller):
         async def poll(self) -> str:
             said = await super().poll()
             self.left_s = 2.0 if said else None
@@ -341,8 +341,8 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
 async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path) -> None:
     file = tmp_path / "terminate"
 
-    full = DiskFloor(percent=101.0, free_bytes=2**62)
-    options = replace(OPTIONS, notice=PreemptionNotice(file), notice_every_s=0.01, disk_floor=full)
+    full = FreeSpaceThreshold(percent=101.0, free_bytes=2**62)
+    options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.01, disk_floor=full)
     async with node(tmp_path / "n1", options=options) as one:
         tell, told = one.agent.heartbeat.tell, []
         one.agent.heartbeat.tell = lambda facts, *more: told.append(facts.not_ready) or tell(facts, *more)

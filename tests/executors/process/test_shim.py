@@ -39,7 +39,7 @@ class Kept:
         self.folder = folder
         environment = dict(os.environ) | {"RINGRIFT_JOB_DIR": str(folder)}
         order = ShimOrder((sys.executable, "-c", code), environment, str(folder), **terms)  # type: ignore[arg-type]
-        self.identity = shim_client.start(folder, order, shim.boot_s() + lease_s, BOOT)
+        self.identity = shim_client.start(folder, order, shim.seconds_since_boot() + lease_s, BOOT)
 
     @property
     def program(self) -> int:
@@ -52,16 +52,16 @@ class Kept:
 
     def set_lease(self, seconds: float) -> float:
         """Set the lease to expire after `seconds` and return the expiry time."""
-        ends_at_s = shim.boot_s() + seconds
-        shim_client.renew(self.folder, ends_at_s)
+        ends_at_s = shim.seconds_since_boot() + seconds
+        shim_client.renew_lease(self.folder, ends_at_s)
         os.kill(self.identity.pid, signal.SIGCHLD)  # wakes the shim, which otherwise reads the lease once a second
         return ends_at_s
 
     def ended(self) -> ExitRecord:
-        until(lambda: shim_client.exit_record(self.folder) is not None)
-        record = shim_client.exit_record(self.folder)
+        until(lambda: shim_client.read_exit_record(self.folder) is not None)
+        record = shim_client.read_exit_record(self.folder)
         assert record is not None
-        until(lambda: not process_control.alive(self.identity, BOOT))
+        until(lambda: not process_control.is_process_alive(self.identity, BOOT))
         return record
 
 
@@ -79,11 +79,11 @@ def keep(tmp_path: Path) -> Iterator[Keep]:
     yield start
     for one in kept:
         process_control.force_kill(one.identity, one.folder, BOOT)
-        process_control.reap(one.identity.pid)
+        process_control.reap_child(one.identity.pid)
 
 
 def there(pid: int) -> bool:
-    return process_control.start_ticks(pid) != 0
+    return process_control.process_start_ticks(pid) != 0
 
 
 PARENT = """
@@ -114,14 +114,14 @@ def test_the_exit_code_is_kept_and_the_streams_are_files(keep: Keep) -> None:
 
 def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: Path) -> None:
     order = ShimOrder(("/no/such/program",), {}, str(tmp_path))
-    identity = shim_client.start(tmp_path, order, shim.boot_s() + 600, BOOT)
-    until(lambda: shim_client.exit_record(tmp_path) is not None)
-    record = shim_client.exit_record(tmp_path)
+    identity = shim_client.start(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
+    until(lambda: shim_client.read_exit_record(tmp_path) is not None)
+    record = shim_client.read_exit_record(tmp_path)
     assert record is not None
     assert record.cause == "spawn"
     assert "/no/such/program" in record.error
-    until(lambda: not process_control.alive(identity, BOOT))
-    process_control.reap(identity.pid)
+    until(lambda: not process_control.is_process_alive(identity, BOOT))
+    process_control.reap_child(identity.pid)
 
 
 @pytest.mark.parametrize(
@@ -150,10 +150,10 @@ def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_
         folder = tmp_path / f"job{lead}"
         folder.mkdir()
         order = ShimOrder(("/" + lead + "\u00e9" * 1500,), {}, str(tmp_path))
-        identity = shim_client.start(folder, order, shim.boot_s() + 600, BOOT)
-        until(lambda identity=identity: not process_control.alive(identity, BOOT))
-        process_control.reap(identity.pid)
-        record = shim_client.exit_record(folder)
+        identity = shim_client.start(folder, order, shim.seconds_since_boot() + 600, BOOT)
+        until(lambda identity=identity: not process_control.is_process_alive(identity, BOOT))
+        process_control.reap_child(identity.pid)
+        record = shim_client.read_exit_record(folder)
         assert record is not None
         assert record.cause == "spawn"
 
@@ -172,7 +172,7 @@ def test_a_stop_is_sigterm_first_and_the_program_may_end_well(keep: Keep) -> Non
     )
     kept = keep(code, grace_s=30.0)
     kept.says("up")
-    assert process_control.stop(kept.identity, BOOT)
+    assert process_control.request_graceful_stop(kept.identity, BOOT)
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 0, "stop")
 
@@ -183,7 +183,7 @@ def test_a_program_that_ignores_sigterm_is_killed_after_its_grace(keep: Keep) ->
     )
     kept.says("up")
     began = time.monotonic()
-    process_control.stop(kept.identity, BOOT)
+    process_control.request_graceful_stop(kept.identity, BOOT)
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "stop")
     assert time.monotonic() - began >= 0.3
@@ -194,7 +194,7 @@ def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
         "import signal, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); time.sleep(60)", grace_s=60.0
     )
     kept.says("up")
-    process_control.kill(kept.identity, BOOT)
+    process_control.request_job_kill(kept.identity, BOOT)
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "kill")
 
@@ -219,14 +219,18 @@ def test_a_lease_that_is_about_to_lapse_sends_sigterm_first(keep: Keep) -> None:
 def test_a_renewed_lease_lets_the_program_live_past_the_old_one(keep: Keep) -> None:
     lease_s = 0.5
     while True:
-        first_end_s = shim.boot_s() + lease_s
+        first_end_s = shim.seconds_since_boot() + lease_s
         kept = keep(UNTIL_GO, lease_s=lease_s, grace_s=0.0, margin_s=0.0)
-        until(lambda kept=kept: (kept.folder / "pids.json").exists() or not process_control.alive(kept.identity, BOOT))
-        shim_client.renew(kept.folder, shim.boot_s() + 600)
-        if shim.boot_s() < first_end_s - 0.001:
+        until(
+            lambda kept=kept: (
+                (kept.folder / "pids.json").exists() or not process_control.is_process_alive(kept.identity, BOOT)
+            )
+        )
+        shim_client.renew_lease(kept.folder, shim.seconds_since_boot() + 600)
+        if shim.seconds_since_boot() < first_end_s - 0.001:
             break
         lease_s *= 2  # the renewal came too late to prove anything
-    until(lambda: shim.boot_s() > first_end_s + 0.2)
+    until(lambda: shim.seconds_since_boot() > first_end_s + 0.2)
     (kept.folder / "go").touch()
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 0, "exited")
@@ -240,7 +244,7 @@ def test_a_lease_that_lapses_during_a_stop_cuts_the_grace_short(keep: Keep) -> N
         margin_s=0.1,
     )
     kept.says("up")
-    process_control.stop(kept.identity, BOOT)
+    process_control.request_graceful_stop(kept.identity, BOOT)
     kept.set_lease(0.0)
     assert kept.ended().cause == "lease"
 
@@ -248,7 +252,7 @@ def test_a_lease_that_lapses_during_a_stop_cuts_the_grace_short(keep: Keep) -> N
 def test_grandchildren_die_with_the_program_that_is_stopped(keep: Keep) -> None:
     kept = keep(parent(), grace_s=0.2)
     child = child_of(kept)
-    process_control.stop(kept.identity, BOOT)
+    process_control.request_graceful_stop(kept.identity, BOOT)
     kept.ended()
     assert not there(child)
 
@@ -267,7 +271,7 @@ def test_grandchild_outside_the_process_group_is_found_by_its_marker(keep: Keep)
 
 
 def guard_of(kept: Kept) -> int:
-    (found,) = set(shim.find_marked(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid}
+    (found,) = set(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid}
     return found
 
 
@@ -277,14 +281,14 @@ def test_killed_shim_leaves_no_processes_even_without_an_agent(keep: Keep, own: 
     child, program, guard = child_of(kept), kept.program, guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
     until(lambda: not there(program) and not there(child) and not there(guard))
-    assert shim_client.exit_record(kept.folder) is None
+    assert shim_client.read_exit_record(kept.folder) is None
 
 
 def test_a_guard_that_is_killed_is_replaced_and_the_attempt_goes_on(keep: Keep) -> None:
     kept = keep(parent(then="signal.pause()"))
     child, first = child_of(kept), guard_of(kept)
     os.kill(first, signal.SIGKILL)
-    until(lambda: not there(first) and len(shim.find_marked(str(kept.folder), process_control.SHIM_VARIABLE)) == 2)
+    until(lambda: not there(first) and len(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) == 2)
     second = guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
     until(lambda: not there(child) and not there(second))
@@ -294,15 +298,17 @@ def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
     kept = keep(parent(own=True), margin_s=0.0, grace_s=0.0)
     child, guard = child_of(kept), guard_of(kept)
     # A guard sleeps until the end of the lease that it has read, so only its replacement sees the shorter lease.
-    shim_client.renew(kept.folder, shim.boot_s() + 1.0)
+    shim_client.renew_lease(kept.folder, shim.seconds_since_boot() + 1.0)
     os.kill(guard, signal.SIGKILL)
 
     def is_replaced() -> bool:
-        return bool(set(shim.find_marked(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid, guard})
+        return bool(
+            set(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid, guard}
+        )
 
-    until(lambda: is_replaced() or not process_control.alive(kept.identity, BOOT))
+    until(lambda: is_replaced() or not process_control.is_process_alive(kept.identity, BOOT))
     os.kill(kept.identity.pid, signal.SIGSTOP)
-    until(lambda: not there(child) and not process_control.alive(kept.identity, BOOT))
+    until(lambda: not there(child) and not process_control.is_process_alive(kept.identity, BOOT))
 
 
 def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
@@ -321,11 +327,11 @@ def test_leftover_processes_are_killed_by_marker_and_record(keep: Keep) -> None:
     os.kill(kept.identity.pid, signal.SIGSTOP)
     os.kill(guard, signal.SIGKILL)
     os.kill(kept.identity.pid, signal.SIGKILL)
-    until(lambda: not process_control.alive(kept.identity, BOOT))
+    until(lambda: not process_control.is_process_alive(kept.identity, BOOT))
     assert there(program)
-    assert process_control.end_leftovers(kept.folder, BOOT)
+    assert process_control.kill_leftover_processes(kept.folder, BOOT)
     until(lambda: not there(program) and not there(child))
-    assert shim_client.exit_record(kept.folder) is None
+    assert shim_client.read_exit_record(kept.folder) is None
 
 
 @pytest.mark.skipif(not hasattr(os, "sched_getaffinity"), reason="unsupported here: no CPU affinity")
@@ -350,17 +356,17 @@ process = shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 600, h
 print(process.pid, process.ticks, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
-    began_s = shim.boot_s()
+    began_s = shim.seconds_since_boot()
     dead = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30, check=False)
     assert dead.returncode == -signal.SIGKILL
     pid, ticks = map(int, dead.stdout.split())
-    assert process_control.alive(ProcessIdentity(BOOT, pid, ticks), BOOT)
+    assert process_control.is_process_alive(ProcessIdentity(BOOT, pid, ticks), BOOT)
     (folder / "go").touch()
-    until(lambda: shim_client.exit_record(folder) is not None)
-    record = shim_client.exit_record(folder)
+    until(lambda: shim_client.read_exit_record(folder) is not None)
+    record = shim_client.read_exit_record(folder)
     assert record is not None
     assert (record.code, record.signal, record.cause, record.error) == (0, 0, "exited", "")
-    assert began_s <= record.started_at_s <= record.ended_at_s <= shim.boot_s() + 0.001
+    assert began_s <= record.started_at_s <= record.ended_at_s <= shim.seconds_since_boot() + 0.001
 
 
 def test_a_lease_lapses_without_the_process_that_started_the_shim(tmp_path: Path) -> None:
@@ -378,19 +384,19 @@ shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 100.6, host.boot
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)
-    until(lambda: shim_client.exit_record(folder) is not None)
-    record = shim_client.exit_record(folder)
+    until(lambda: shim_client.read_exit_record(folder) is not None)
+    record = shim_client.read_exit_record(folder)
     assert record is not None
     assert record.cause == "lease"
-    assert not shim.find_marked(str(folder))
+    assert not shim.find_job_pids(str(folder))
 
 
 def test_another_process_with_the_same_pid_is_never_taken_for_ours() -> None:
-    own = process_control.start_ticks(os.getpid())
-    assert process_control.alive(ProcessIdentity(BOOT, os.getpid(), own), BOOT)
-    assert not process_control.alive(ProcessIdentity(BOOT, os.getpid(), own + 1), BOOT)
-    assert not process_control.alive(ProcessIdentity("another boot", os.getpid(), own), BOOT)
-    assert not process_control.kill(ProcessIdentity(BOOT, os.getpid(), own + 1), BOOT)
+    own = process_control.process_start_ticks(os.getpid())
+    assert process_control.is_process_alive(ProcessIdentity(BOOT, os.getpid(), own), BOOT)
+    assert not process_control.is_process_alive(ProcessIdentity(BOOT, os.getpid(), own + 1), BOOT)
+    assert not process_control.is_process_alive(ProcessIdentity("another boot", os.getpid(), own), BOOT)
+    assert not process_control.request_job_kill(ProcessIdentity(BOOT, os.getpid(), own + 1), BOOT)
 
 
 def test_a_log_that_grows_too_long_is_halved_and_goes_on(keep: Keep) -> None:
@@ -471,10 +477,10 @@ def test_shims_are_signaled_and_monitored_without_pidfd_support(
     monkeypatch.setattr(os if call == "pidfd_open" else signal, call, answer)
     kept = keep("import time; print('up', flush=True); time.sleep(60)")
     kept.says("up")
-    assert process_control.stop(kept.identity, BOOT)
+    assert process_control.request_graceful_stop(kept.identity, BOOT)
     asyncio.run(asyncio.wait_for(shim_client.wait_for_end(kept.identity, BOOT), 10))
     assert kept.ended().cause == "stop"
-    assert not process_control.stop(kept.identity, BOOT)
+    assert not process_control.request_graceful_stop(kept.identity, BOOT)
 
 
 def test_a_result_command_that_does_not_exist_is_named(tmp_path: Path) -> None:

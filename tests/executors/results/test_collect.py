@@ -12,7 +12,7 @@ import regex
 
 from executors.agent.context import AgentOptions
 from executors.game_records import counting
-from executors.game_records.counting import Uncountable, count
+from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir
 from executors.results.progress import WINDOW_BYTES, ProgressReader
@@ -27,7 +27,7 @@ from tests.executors.memory import eventually
 def test_only_complete_lines_count_and_a_torn_one_is_cut_off(tmp_path: Path) -> None:
     path = tmp_path / "g.jsonl"
     path.write_bytes(b"1\n2\n3")
-    assert count(path, "lines") == 2
+    assert count_records(path, "lines") == 2
     counting.truncate_partial_line(path)
     assert path.read_bytes() == b"1\n2\n"
     counting.truncate_partial_line(path)
@@ -55,38 +55,38 @@ def test_rows_that_a_killed_writer_left_in_its_log_count_and_end_up_in_the_file(
     for suffix in ("", "-wal"):  # The files as a kill leaves them, without a WAL checkpoint or clean close.
         Path(f"{path}{suffix}").write_bytes(Path(f"{live}{suffix}").read_bytes())
     writer.close()
-    assert count(path, 'rows:odd "name') == 5
+    assert count_records(path, 'rows:odd "name') == 5
     assert not Path(f"{path}-wal").exists()
     alone = tmp_path / "alone.db"
     alone.write_bytes(path.read_bytes())
-    assert count(alone, 'rows:odd "name') == 5
+    assert count_records(alone, 'rows:odd "name') == 5
 
 
 def test_an_array_is_counted_along_its_first_axis(tmp_path: Path) -> None:
     path = tmp_path / "d.npz"
     np.savez_compressed(path, features=np.zeros((12, 3, 2)), value=np.zeros(12), scalar=np.float32(1))
-    assert count(path, "npz:features") == count(path, "npz:value") == 12
-    assert count(path, "npz:scalar") == 1
+    assert count_records(path, "npz:features") == count_records(path, "npz:value") == 12
+    assert count_records(path, "npz:scalar") == 1
 
 
 def test_a_number_is_read_from_json(tmp_path: Path) -> None:
     path = tmp_path / "s.json"
     path.write_text('{"total_games": 12, "float": 12.0, "loss": NaN, "draws": true, "rate": 0.5, "below": -1}')
-    assert count(path, "json:total_games") == 12
-    assert count(path, "json:float") == 12
+    assert count_records(path, "json:total_games") == 12
+    assert count_records(path, "json:float") == 12
     for key in ("loss", "draws", "rate", "below", "absent"):
-        with pytest.raises(Uncountable, match=repr(key)):
-            count(path, f"json:{key}")
+        with pytest.raises(RecordCountError, match=repr(key)):
+            count_records(path, f"json:{key}")
 
 
 def test_a_number_is_found_at_any_depth_and_an_ambiguous_one_is_named(tmp_path: Path) -> None:
     path = tmp_path / "s.json"
     path.write_text('{"summary": {"games": 12, "a": {"wins": 3}}, "b": {"x": {"wins": 4}}, "c": {"x": {"wins": 0}}}')
-    assert count(path, "json:games") == 12
-    assert count(path, "json:a.wins") == 3
-    assert count(path, "json:b.x.wins") == 4
-    with pytest.raises(Uncountable, match=r"summary\.a\.wins, b\.x\.wins"):
-        count(path, "json:wins")
+    assert count_records(path, "json:games") == 12
+    assert count_records(path, "json:a.wins") == 3
+    assert count_records(path, "json:b.x.wins") == 4
+    with pytest.raises(RecordCountError, match=r"summary\.a\.wins, b\.x\.wins"):
+        count_records(path, "json:wins")
 
 
 def test_rows_with_a_value_are_counted(tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ def test_rows_with_a_value_are_counted(tmp_path: Path) -> None:
     with sqlite3.connect(path) as database:
         database.execute("CREATE TABLE matches (winner)")
         database.executemany("INSERT INTO matches VALUES (?)", [("a",), ("a",), (1,), (None,)])
-    assert [count(path, f"rows:matches{which}") for which in ("", ":winner=a", ":winner=1")] == [4, 2, 1]
+    assert [count_records(path, f"rows:matches{which}") for which in ("", ":winner=a", ":winner=1")] == [4, 2, 1]
 
 
 def _torn_zip(path: Path) -> None:
@@ -117,19 +117,19 @@ def test_truncated_or_wrong_format_file_is_reported(tmp_path: Path) -> None:
         (b"", "words", "'words'"),
     ):
         path.write_bytes(content)
-        with pytest.raises(Uncountable, match=value):
-            count(path, how)
+        with pytest.raises(RecordCountError, match=value):
+            count_records(path, how)
     _torn_zip(path)
-    with pytest.raises(Uncountable, match=r"a\.npy"):
-        count(path, "npz:a")
+    with pytest.raises(RecordCountError, match=r"a\.npy"):
+        count_records(path, "npz:a")
     with zipfile.ZipFile(path, "w") as archive:
         archive.writestr("a.npy", b"\x93NUMPY\x01\x00\x02\x00{}")
         archive.writestr("b.npy", b"other")
     for array in ("a", "b"):
-        with pytest.raises(Uncountable, match="NPZ"):
-            count(path, f"npz:{array}")
-    with pytest.raises(Uncountable, match="'c'"):
-        count(path, "npz:c")
+        with pytest.raises(RecordCountError, match="NPZ"):
+            count_records(path, f"npz:{array}")
+    with pytest.raises(RecordCountError, match="'c'"):
+        count_records(path, "npz:c")
 
 
 SAYS = Template(argv=("p",), progress=r"Epoch (?P<epochs>\d+)/(?P<epochs_total>\d+)(?: with (?P<games>[\d,]+) games)?")

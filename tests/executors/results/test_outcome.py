@@ -18,8 +18,8 @@ from executors.results.outcome import (
     Failure,
     Success,
     class_of_signal,
+    classify_job_outcome,
     is_inside_out_dir,
-    judge,
 )
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus
@@ -111,7 +111,7 @@ FAILURES = [
 def test_the_table_of_failures(
     ended: ExitRecord | None, data: bytes | None, cause: str, stderr: str, error_class: str, value: str
 ) -> None:
-    verdict = judge(ended, data, work(), STRICT, cause, stderr)
+    verdict = classify_job_outcome(ended, data, work(), STRICT, cause, stderr)
     assert isinstance(verdict, Failure), verdict
     assert verdict.error_class == error_class
     assert verdict.error
@@ -120,14 +120,14 @@ def test_the_table_of_failures(
 
 @pytest.mark.parametrize("ended", [by_signal(15), code(143), by_signal(9), code(137), by_signal(1), code(130)])
 def test_a_signal_from_outside_while_the_provider_takes_the_machine_away_is_preempted(ended: ExitRecord) -> None:
-    verdict = judge(ended, None, work(), STRICT, notice=True)
+    verdict = classify_job_outcome(ended, None, work(), STRICT, notice=True)
     assert isinstance(verdict, Failure)
     assert (verdict.error_class, UNKNOWN_SENDER in verdict.error) == ("preempted", False)
 
 
 @pytest.mark.parametrize("ended", [code(1), code(255), by_signal(11), code(139), code(134), by_signal(13)])
 def test_a_notice_excuses_no_failure_of_the_program_itself(ended: ExitRecord) -> None:
-    verdict = judge(ended, None, work(), STRICT, notice=True)
+    verdict = classify_job_outcome(ended, None, work(), STRICT, notice=True)
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "user"
 
@@ -182,7 +182,7 @@ GPU_WORDS = [
 
 @pytest.mark.parametrize(("words", "error_class"), GPU_WORDS, ids=[row[0][:70] for row in GPU_WORDS])
 def test_gpu_errors_are_classified_by_their_documented_meaning(words: str, error_class: str) -> None:
-    verdict = judge(code(1), None, work(), PLAIN, stderr=f"Traceback\n{words}\n{BELOW}\n")
+    verdict = classify_job_outcome(code(1), None, work(), PLAIN, stderr=f"Traceback\n{words}\n{BELOW}\n")
     assert isinstance(verdict, Failure)
     assert verdict.error_class == error_class
 
@@ -196,7 +196,9 @@ def test_gpu_errors_are_classified_by_their_documented_meaning(words: str, error
     ],
 )
 def test_allocation_abort_is_out_of_memory_in_any_language(words: str) -> None:
-    verdict = judge(by_signal(signal.SIGABRT), None, work(), PLAIN, stderr=f"game 7\n{words}\nnote: a backtrace\n")
+    verdict = classify_job_outcome(
+        by_signal(signal.SIGABRT), None, work(), PLAIN, stderr=f"game 7\n{words}\nnote: a backtrace\n"
+    )
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "oom"
 
@@ -204,7 +206,7 @@ def test_allocation_abort_is_out_of_memory_in_any_language(words: str) -> None:
 @pytest.mark.parametrize("ended", [code(1), by_signal(9, oom=True)])
 def test_an_error_of_memory_begins_with_what_happened_and_ends_with_what_to_do(ended: ExitRecord) -> None:
     said = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB"
-    verdict = judge(ended, None, work(), PLAIN, stderr=f"{'x' * 400}\n" * 30 + said)
+    verdict = classify_job_outcome(ended, None, work(), PLAIN, stderr=f"{'x' * 400}\n" * 30 + said)
     assert isinstance(verdict, Failure)
     assert said in verdict.error.splitlines()[0]
     assert verdict.error[:MAX_ERROR_CHARS].endswith(f"{said}\n{OUT_OF_MEMORY_ADVICE}"), "it is reported whole"
@@ -226,7 +228,7 @@ SUCCESSES = [
     ("ended", "more", "cause", "stopped"), [row[1:] for row in SUCCESSES], ids=[row[0] for row in SUCCESSES]
 )
 def test_the_table_of_successes(ended: ExitRecord, more: dict[str, object], cause: str, stopped: bool) -> None:
-    verdict = judge(ended, result(**more), work(), STRICT, cause)
+    verdict = classify_job_outcome(ended, result(**more), work(), STRICT, cause)
     assert isinstance(verdict, Success), verdict
     assert (verdict.counts, verdict.stopped) == ({"games": 5}, stopped)
     assert [o.path for o in verdict.outputs] == ["g.npz"]
@@ -238,23 +240,23 @@ TALLY = [{"seats_a": 1, "seats_b": 1, "wins_a": 3, "wins_b": 2, "draws": 1}]
 
 def test_an_evaluation_becomes_a_match_of_the_participants_the_item_names() -> None:
     data = json.dumps({"counts": {"games": 6}, "tally": TALLY, "histogram": [0, 1, 1, 1, 0]}).encode()
-    verdict = judge(code(0), data, work(participant_a="m1:policy", participant_b="random"), PLAIN)
+    verdict = classify_job_outcome(code(0), data, work(participant_a="m1:policy", participant_b="random"), PLAIN)
     assert isinstance(verdict, Success)
     assert verdict.match == MatchResult("m1:policy", "random", (Tally(1, 1, 3, 2, 1),), (0, 1, 1, 1, 0))
 
 
 def test_evaluation_without_participants_is_a_user_error() -> None:
-    verdict = judge(code(0), json.dumps({"tally": TALLY}).encode(), work(participant_a="a"), PLAIN)
+    verdict = classify_job_outcome(code(0), json.dumps({"tally": TALLY}).encode(), work(participant_a="a"), PLAIN)
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "user"
 
 
 def test_wins_losses_and_draws_that_were_counted_are_a_match() -> None:
     data = json.dumps({"counts": {"wins": 3, "losses": 2, "draws": 1}}).encode()
-    verdict = judge(code(0), data, work(participant_a="m1:policy", participant_b="random"), PLAIN)
+    verdict = classify_job_outcome(code(0), data, work(participant_a="m1:policy", participant_b="random"), PLAIN)
     assert isinstance(verdict, Success)
     assert verdict.match == MatchResult("m1:policy", "random", (Tally(1, 1, 3, 2, 1),), (2, 1, 3))
-    nobody = judge(code(0), data, work(), PLAIN)
+    nobody = classify_job_outcome(code(0), data, work(), PLAIN)
     assert isinstance(nobody, Success)
     assert nobody.match is None
 
@@ -273,7 +275,7 @@ def test_wins_of_one_side_among_four_players_are_counted_from_the_seats_that_the
     data = json.dumps({"counts": {"wins": 3, "losses": 6, "draws": 2}}).encode()
     item = work(participant_a="m1:policy", participant_b="random")
     item = replace(item, spec=replace(item.spec, config="hex8_4p"))
-    verdict = judge(code(0), data, item, replace(PLAIN, seats_a=seats_a))
+    verdict = classify_job_outcome(code(0), data, item, replace(PLAIN, seats_a=seats_a))
     assert verdict.match == MatchResult("m1:policy", "random", tally)
 
 
@@ -281,14 +283,14 @@ def test_a_tally_without_games_is_no_match() -> None:
     data = json.dumps(
         {"counts": {"positions": 9}, "tally": [TALLY[0] | {"wins_a": 0, "wins_b": 0, "draws": 0}]}
     ).encode()
-    verdict = judge(code(0), data, work(), PLAIN)
+    verdict = classify_job_outcome(code(0), data, work(), PLAIN)
     assert isinstance(verdict, Success)
     assert verdict.match is None
 
 
 def test_metrics_become_canonical_text() -> None:
     data = json.dumps({"metrics": {"a": 1, "b": 0.25, "c": "x", "d": True, "e": None}}).encode()
-    verdict = judge(code(0), data, work(), PLAIN)
+    verdict = classify_job_outcome(code(0), data, work(), PLAIN)
     assert isinstance(verdict, Success)
     assert verdict.metrics == {"a": "1", "b": "0.25", "c": "x", "d": "true", "e": ""}
 
@@ -303,19 +305,21 @@ def test_output_paths_stay_below_out(path: str, good: bool) -> None:
 
 def test_a_result_that_shows_nothing_is_no_success_though_its_template_asks_for_nothing() -> None:
     for shown in ({}, {"tally": [{**TALLY[0], "wins_a": 0, "wins_b": 0, "draws": 0}]}):
-        verdict = judge(code(0), json.dumps(shown).encode(), work(), PLAIN)
+        verdict = classify_job_outcome(code(0), json.dumps(shown).encode(), work(), PLAIN)
         assert isinstance(verdict, Failure)
         assert verdict.error_class == "no_output"
-    verdict = judge(code(0), b'{"counts": {"games": 0}, "metrics": {"win_rate": "0"}}', work(), PLAIN)
+    verdict = classify_job_outcome(code(0), b'{"counts": {"games": 0}, "metrics": {"win_rate": "0"}}', work(), PLAIN)
     assert isinstance(verdict, Failure)
     assert (verdict.error_class, "games" in verdict.error) == ("no_output", True)
     for shown in ({"metrics": {"synced": "3"}}, {"counts": {"steps": 0, "files": 1}}, {"counts": {"errors": 0}}):
-        assert isinstance(judge(code(0), json.dumps(shown).encode(), work(), PLAIN), Success)
+        assert isinstance(classify_job_outcome(code(0), json.dumps(shown).encode(), work(), PLAIN), Success)
 
 
 @pytest.mark.parametrize("number", [0, 143])
 def test_a_program_that_was_stopped_at_zero_has_made_nothing(number: int) -> None:
-    verdict = judge(code(number, "stop"), b'{"counts": {"steps": 0}, "stopped": true}', work(), PLAIN, "asked")
+    verdict = classify_job_outcome(
+        code(number, "stop"), b'{"counts": {"steps": 0}, "stopped": true}', work(), PLAIN, "asked"
+    )
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "stopped"
 
@@ -332,7 +336,9 @@ def test_a_program_that_was_stopped_at_zero_has_made_nothing(number: int) -> Non
 def test_figures_that_contradict_each_other_are_refused_and_never_rated(
     shown: dict[str, object], figures: set[str]
 ) -> None:
-    verdict = judge(code(0), json.dumps(shown).encode(), work(participant_a="a", participant_b="b"), PLAIN)
+    verdict = classify_job_outcome(
+        code(0), json.dumps(shown).encode(), work(participant_a="a", participant_b="b"), PLAIN
+    )
     assert isinstance(verdict, Failure)
     assert (verdict.error_class, set(re.findall(r"\d+", verdict.error))) == ("no_output", figures)
 
@@ -340,10 +346,12 @@ def test_figures_that_contradict_each_other_are_refused_and_never_rated(
 @pytest.mark.parametrize("counts", [{"wins": 46}, {"wins": 0}, {"wins": 46, "draws": 2}])
 def test_wins_without_losses_or_games_are_refused_and_never_rated(counts: dict[str, int]) -> None:
     data = json.dumps({"counts": counts}).encode()
-    verdict = judge(code(0), data, work(participant_a="a", participant_b="b"), PLAIN)
+    verdict = classify_job_outcome(code(0), data, work(participant_a="a", participant_b="b"), PLAIN)
     assert isinstance(verdict, Failure)
     assert MISSING_LOSSES_ADVICE in verdict.error
-    assert isinstance(judge(code(0), data, work(), PLAIN), Success), "where nobody plays, wins are a figure like others"
+    assert isinstance(classify_job_outcome(code(0), data, work(), PLAIN), Success), (
+        "where nobody plays, wins are a figure like others"
+    )
 
 
 def test_games_without_a_winner_yet_are_no_contradiction() -> None:
@@ -353,10 +361,14 @@ def test_games_without_a_winner_yet_are_no_contradiction() -> None:
         {"wins": 7, "losses": 0},
     ):
         data = json.dumps({"counts": counts}).encode()
-        assert isinstance(judge(code(0), data, work(participant_a="a", participant_b="b"), PLAIN), Success)
+        assert isinstance(
+            classify_job_outcome(code(0), data, work(participant_a="a", participant_b="b"), PLAIN), Success
+        )
 
 
 def test_a_stop_before_the_first_game_is_a_stop_and_burns_no_attempt() -> None:
-    verdict = judge(code(0, "stop"), b'{"counts": {"games": 0}, "stopped": true}', work(), PLAIN, "asked")
+    verdict = classify_job_outcome(
+        code(0, "stop"), b'{"counts": {"games": 0}, "stopped": true}', work(), PLAIN, "asked"
+    )
     assert isinstance(verdict, Failure)
     assert verdict.error_class == "stopped"

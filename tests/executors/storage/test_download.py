@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from executors.storage import download
-from executors.storage.download import Download, OffsetStream, SourceFailed
+from executors.storage.download import Download, OffsetStream, TransferInterrupted
 from executors.storage.store import FileTooLarge, HashedFile, WrongDigest
 
 DATA = os.urandom(100_000)
@@ -37,7 +37,7 @@ class Bytes:
         async def chunks() -> AsyncIterator[bytes]:
             for at in range(begin, len(self.data), STEP):
                 if at >= begin + self.breaks_after:
-                    raise SourceFailed("the line broke")
+                    raise TransferInterrupted("the line broke")
                 yield self.data[at : at + STEP]
 
         yield begin, chunks()
@@ -69,7 +69,7 @@ def test_a_source_that_breaks_off_is_asked_for_the_rest(size_bytes: int, tmp_pat
 def test_stalled_source_is_abandoned_and_the_next_one_resumes(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(DATA[:40_000])
     silent, good = Bytes(breaks_after=0), Bytes()
-    with pytest.raises(SourceFailed, match="the line broke"):
+    with pytest.raises(TransferInterrupted, match="the line broke"):
         run(tmp_path / "x", lambda one: one.fetch(DIGEST, silent))
     assert silent.asked == [40_000]
     run(tmp_path / "x", lambda one: one.fetch(DIGEST, good))

@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from executors.storage.fetch import FetchFailed, FetchTimeouts, Transfers
+from executors.storage.fetch import ArtifactDownloader, FetchFailed, FetchTimeouts
 from executors.storage.limits import SETTLE_S, WINDOW_S, PeerBackoff, RateLimiter, UploadLimiter
 from executors.storage.store import BlobStore
 from statemachine.queries import ResolvedInput
@@ -24,14 +24,14 @@ QUICK = FetchTimeouts(unreachable_s=0.5, busy_s=20.0, pause_s=0.01)
 X = "ab" * 32
 
 
-class Node(Transfers):
+class Node(ArtifactDownloader):
     """Transfers that ask holders in the order of their names."""
 
     def _order(self, digest: str, holders: Any) -> list[tuple[str, str]]:
         return sorted(super()._order(digest, holders))
 
 
-def fetch(transfers: Transfers, *addresses: str, size: int = len(DATA)) -> Path:
+def fetch(transfers: ArtifactDownloader, *addresses: str, size: int = len(DATA)) -> Path:
     item = ResolvedInput("net", DIGEST, size, tuple((f"n{i}", address) for i, address in enumerate(addresses)))
 
     async def again() -> ResolvedInput:
@@ -87,7 +87,7 @@ def test_concurrent_fetches_into_one_store_download_once(tmp_path: Path, holder:
 
     async def go() -> list[Path]:
         async with httpx.AsyncClient(timeout=5.0) as client:
-            agents = [Transfers(blobs, client, name) for name in ("gateway", "host")]
+            agents = [ArtifactDownloader(blobs, client, name) for name in ("gateway", "host")]
             return await asyncio.gather(
                 *(one.fetch_once(DIGEST, len(DATA), [("n0", source.address)]) for one in agents),
             )
@@ -105,17 +105,17 @@ def test_unresponsive_node_gets_increasing_but_bounded_backoff() -> None:
     waits = []
     for _ in range(12):
         backoff.failed("a")
-        waits.append(backoff.wait_s("a"))
+        waits.append(backoff.remaining_backoff_s("a"))
         now[0] += waits[-1]
-        assert backoff.wait_s("a") == 0.0
+        assert backoff.remaining_backoff_s("a") == 0.0
     assert waits[0] <= 1.0 < waits[3] < waits[6] <= 60.0
     assert max(waits) <= 60.0
     backoff.failed("a")
     backoff.answered("a")
-    assert backoff.wait_s("a") == 0.0
+    assert backoff.remaining_backoff_s("a") == 0.0
     backoff.failed("a")
     backoff.clear()
-    assert backoff.wait_s("a") == 0.0
+    assert backoff.remaining_backoff_s("a") == 0.0
 
 
 def test_unreachable_holders_are_retried_until_the_timeout(tmp_path: Path, holder: Callable[..., Holder]) -> None:
@@ -172,35 +172,35 @@ def test_a_holder_sends_its_share_while_others_hold_the_file_or_are_about_to() -
         with gate.transfer(X) as one:
             one.sent_bytes = 100
 
-    assert gate.admits(X, 100, 0, rules, spread=True)
+    assert gate.can_start_upload(X, 100, 0, rules, spread=True)
     sent()
-    assert gate.admits(X, 100, 1, rules, spread=True)
+    assert gate.can_start_upload(X, 100, 1, rules, spread=True)
     sent()
-    assert not gate.admits(X, 100, 1, rules, spread=True)
-    assert not gate.admits(X, 100, 0, rules, spread=True), "those that have just got it are about to hold it"
-    assert gate.admits(X, 100, 1, rules, spread=False), "who cannot go elsewhere gets it"
-    assert gate.admits("cd" * 32, 100, 5, rules, spread=True)
+    assert not gate.can_start_upload(X, 100, 1, rules, spread=True)
+    assert not gate.can_start_upload(X, 100, 0, rules, spread=True), "those that have just got it are about to hold it"
+    assert gate.can_start_upload(X, 100, 1, rules, spread=False), "who cannot go elsewhere gets it"
+    assert gate.can_start_upload("cd" * 32, 100, 5, rules, spread=True)
     now[0] = SETTLE_S + 1
-    assert gate.admits(X, 100, 0, rules, spread=True), "nobody else has it after all"
-    assert not gate.admits(X, 100, 1, rules, spread=True)
+    assert gate.can_start_upload(X, 100, 0, rules, spread=True), "nobody else has it after all"
+    assert not gate.can_start_upload(X, 100, 1, rules, spread=True)
     now[0] = WINDOW_S + 1
-    assert gate.admits(X, 100, 1, rules, spread=True)
+    assert gate.can_start_upload(X, 100, 1, rules, spread=True)
     assert gate.sent_bytes == 200
 
 
 def test_transfers_at_a_time_are_bounded_for_everybody() -> None:
     gate, rules = UploadLimiter(), Artifacts(uploads_per_holder=2)
     with gate.transfer("a" * 64), gate.transfer("b" * 64):
-        assert not gate.admits(X, 1, 0, rules, spread=False)
-        assert gate.sending == 2
-    assert gate.admits(X, 1, 0, rules, spread=False)
+        assert not gate.can_start_upload(X, 1, 0, rules, spread=False)
+        assert gate.active_upload_count == 2
+    assert gate.can_start_upload(X, 1, 0, rules, spread=False)
     assert gate.refused == 1
 
 
 def test_partial_transfer_counts_by_its_bytes() -> None:
     gate, rules = UploadLimiter(), Artifacts(copies_per_holder=1)
     for _ in range(9):
-        assert gate.admits(X, 100, 1, rules, spread=True) or gate.refused
+        assert gate.can_start_upload(X, 100, 1, rules, spread=True) or gate.refused
         with gate.transfer(X) as one:
             one.sent_bytes = 1
     assert gate.refused

@@ -40,7 +40,7 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
     if owner is not None:
         StoreOwnership(blobs).set_owner(owner)
     if content is not None:
-        metadata_path(blobs.location(digest)).write_bytes(content)
+        metadata_path(blobs.path_for_digest(digest)).write_bytes(content)
     if last_cluster:
         state_db = StateDb(tmp_path / "ledger.sqlite")
         state_db.set_cluster(last_cluster)
@@ -52,12 +52,12 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
 
     asyncio.run(go())
     assert StoreOwnership(blobs).orphans() == ({digest} if is_kept else set())
-    assert not metadata_path(blobs.location(digest)).exists()
+    assert not metadata_path(blobs.path_for_digest(digest)).exists()
 
 
 def test_metadata_is_deleted_with_its_file_or_after_it(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
-    kept, lost = (blobs.location(blobs.add(data)) for data in (b"kept", b"lost"))
+    kept, lost = (blobs.path_for_digest(blobs.add(data)) for data in (b"kept", b"lost"))
     for file in (kept, lost):
         metadata_path(file).write_text("{}")
     lost.unlink()

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.storage.packed_tree import BadTree, pack, unpack
+from executors.storage.packed_tree import TreeArchiveError, pack, unpack
 
 
 def files_below(folder: Path) -> list[str]:
@@ -76,12 +76,12 @@ def test_the_same_files_give_the_same_bytes_wherever_and_whenever_they_were_writ
 def test_a_link_out_of_the_folder_is_not_packed(project: Path, target: str) -> None:
     (project / "inner").mkdir()
     (project / "out").symlink_to(target)
-    with pytest.raises(BadTree, match=re.escape(target)):
+    with pytest.raises(TreeArchiveError, match=re.escape(target)):
         packed(project, "play", "out")
 
 
 def test_special_files_are_not_packed(project: Path) -> None:
-    with pytest.raises(BadTree, match="not-asked-for"):
+    with pytest.raises(TreeArchiveError, match="not-asked-for"):
         packed(project, "not-asked-for")
 
 
@@ -120,7 +120,7 @@ def archive(*members: tarfile.TarInfo) -> bytes:
     ids=lambda members: ",".join(f"{one.name}>{one.linkname}" for one in members),
 )
 def test_an_archive_that_leaves_its_folder_or_contradicts_itself_leaves_nothing(members, tmp_path: Path) -> None:
-    with pytest.raises(BadTree):
+    with pytest.raises(TreeArchiveError):
         unpacked(archive(*members), tmp_path)
     assert files_below(tmp_path) == ["packed"]
 
@@ -135,7 +135,7 @@ def test_a_damaged_archive_is_unpacked_or_refused_and_then_leaves_nothing(tmp_pa
     damaged = bytes(data[:place_of_damage] if cut else data)
     try:
         unpacked(damaged if whole else gzip.compress(damaged), place)
-    except BadTree:
+    except TreeArchiveError:
         assert files_below(place) == ["packed"]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from executors.storage.fetch import FetchFailed, Transfers
+from executors.storage.fetch import ArtifactDownloader, FetchFailed
 from executors.storage.store import BlobStore, FileTooLarge, WrongDigest
 from tests.executors.holders import DATA, DIGEST, Holder
 
@@ -21,7 +21,7 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
 
     async def go() -> list[Path]:
         async with httpx.AsyncClient(timeout=5.0) as client:
-            transfers = Transfers(blobs, client, rng=random.Random(1))
+            transfers = ArtifactDownloader(blobs, client, rng=random.Random(1))
             monkey = transfers._order
             transfers._order = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
             return await asyncio.gather(*(transfers.fetch_once(DIGEST, size, holders) for _ in range(times)))
@@ -144,20 +144,20 @@ def test_missing_holders_are_reported(tmp_path: Path) -> None:
 def test_sweep_keeps_referenced_pinned_and_recent_files(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     named, pinned, nobody = (blobs.add(text) for text in (b"named", b"pinned", b"nobody"))
-    assert blobs.unreferenced({named}, min_age_s=3600) == blobs.sweep([nobody], min_age_s=3600) == []
-    with blobs.pinned([pinned]):
-        assert blobs.unreferenced({named}, min_age_s=0) == [nobody]
+    assert blobs.find_unreferenced_digests({named}, min_age_s=3600) == blobs.sweep([nobody], min_age_s=3600) == []
+    with blobs.pin_files([pinned]):
+        assert blobs.find_unreferenced_digests({named}, min_age_s=0) == [nobody]
         assert blobs.sweep([pinned, nobody], min_age_s=0) == [nobody]
     assert blobs.digests() == {named, pinned}
-    assert blobs.sweep(blobs.unreferenced({named}, min_age_s=0), min_age_s=0) == [pinned]
+    assert blobs.sweep(blobs.find_unreferenced_digests({named}, min_age_s=0), min_age_s=0) == [pinned]
 
 
 def test_a_file_that_is_pinned_while_the_log_releases_it_is_not_deleted(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     blobs.add(DATA)
     assert blobs.begin_delete(DIGEST)
-    with blobs.pinned([DIGEST]):
+    with blobs.pin_files([DIGEST]):
         assert not blobs.finish_delete(DIGEST)
-    assert blobs.location(DIGEST).read_bytes() == DATA
+    assert blobs.path_for_digest(DIGEST).read_bytes() == DATA
     assert blobs.finish_delete(DIGEST)
     assert blobs.path(DIGEST) is None

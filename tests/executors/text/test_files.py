@@ -37,10 +37,10 @@ def place(line: int, column: int) -> str:
     [("a = 1\r\nb = 'größe'".encode("cp1252"), place(2, 8)), ("a = 'größe'".encode("utf-16")[:-1], place(1, 11))],
 )
 def test_undetectable_encoding_is_rejected_with_its_position(data: bytes, position: str) -> None:
-    with pytest.raises(text_files.BadText, match=position) as raised:
-        text_files.decode(data)
+    with pytest.raises(text_files.InvalidTextError, match=position) as raised:
+        text_files.decode_text(data)
     assert "UTF-8" in str(raised.value)
-    assert text_files.decode(data, "replace").startswith("a = ")
+    assert text_files.decode_text(data, "replace").startswith("a = ")
 
 
 #: invalid texts, and patterns for the values that their errors contain; tests/snapshots has the whole messages
@@ -89,7 +89,7 @@ INVALID_TOML = {
 
 @pytest.mark.parametrize("text", INVALID_JSON, ids=lambda text: text[:20])
 def test_invalid_json_is_refused_with_its_position(text: str) -> None:
-    with pytest.raises(text_files.BadText) as raised:
+    with pytest.raises(text_files.InvalidTextError) as raised:
         text_files.parse_json(text)
     for pattern in INVALID_JSON[text]:
         raised.match(pattern)
@@ -97,7 +97,7 @@ def test_invalid_json_is_refused_with_its_position(text: str) -> None:
 
 @pytest.mark.parametrize("text", INVALID_TOML, ids=lambda text: text[:20])
 def test_invalid_toml_is_refused_with_its_position(text: str) -> None:
-    with pytest.raises(text_files.BadText) as raised:
+    with pytest.raises(text_files.InvalidTextError) as raised:
         text_files.parse_toml(text)
     for pattern in INVALID_TOML[text]:
         raised.match(pattern)
@@ -107,5 +107,5 @@ def test_multiple_json_values_are_accepted_in_json_lines() -> None:
     assert text_files.parse_json_lines('{"a": 1}\n\n{"a": “}”}\n'.replace("“}”", '"“}”"')) == [{"a": 1}, {"a": "“}”"}]
     assert text_files.parse_json_lines(' [{"a": 1}] ') == [[{"a": 1}]]
     assert text_files.parse_json('{"a": 1, "a": 1}') == {"a": 1}
-    with pytest.raises(text_files.BadText, match=place(2, 8)):
+    with pytest.raises(text_files.InvalidTextError, match=place(2, 8)):
         text_files.parse_json_lines('{"a": 1}\n{"a":1,}')

@@ -44,4 +44,4 @@ def test_invalid_result_is_still_rejected(data: bytes) -> None:
 @pytest.mark.parametrize(("written", "named"), [("NaN", "games.*nan"), ('"1,25"', "games.*1,25"), ("2.5", "2.5")])
 def test_a_count_that_is_no_whole_number_is_refused_with_its_text(written: str, named: str) -> None:
     with pytest.raises(ValidationError, match=f"counts.*{named}"):
-        lenient_json.decoder(ResultFile)(f'{{"counts": {{"games": {written}}}}}'.encode())
+        lenient_json.create_lenient_decoder(ResultFile)(f'{{"counts": {{"games": {written}}}}}'.encode())

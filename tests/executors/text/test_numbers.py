@@ -30,15 +30,15 @@ def test_a_whole_number_is_read_however_its_thousands_are_separated(number, styl
     grouped = f"{number:,}".replace(",", style[0])
     if style[0] == "." and grouped.count(".") == 1:
         return  # 1.234 is a fraction
-    assert numbers.count(grouped + end) == number
+    assert numbers.parse_count(grouped + end) == number
 
 
 @given(counts, st.integers(1, 9999), st.sampled_from(STYLES), st.sampled_from(["", "-", "\u2212", "+"]))
 def test_a_fraction_is_read_with_either_decimal_sign(whole, part, style, sign):
     grouped = f"{whole:,}".replace(",", style[0])
     value = float(f"{whole}.{part:04}") * (-1 if sign in ("-", "\u2212") else 1)
-    assert numbers.value(f"{sign}{grouped}{style[1]}{part:04}") == value
-    assert numbers.value(f"{sign}{whole}{style[1]}{part:04}") == value
+    assert numbers.parse_finite_number(f"{sign}{grouped}{style[1]}{part:04}") == value
+    assert numbers.parse_finite_number(f"{sign}{whole}{style[1]}{part:04}") == value
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False), st.sampled_from([repr, "{:.3e}".format, "{:.4f}".format]))
@@ -59,14 +59,14 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
 @example("9" * 64)
 @example("inf GB")
 def test_any_text_is_a_number_or_is_refused(text):
-    whole, number = numbers.count(text), numbers.read(text)
+    whole, number = numbers.parse_count(text), numbers.read(text)
     assert whole is None or 0 <= whole <= MAX_COUNT
-    if number is None or number.alternative or not math.isfinite(number.exact):
+    if number is None or number.alternative or not math.isfinite(number.exact_value):
         with pytest.raises(ValueError):
-            numbers.value(text)
-    elif abs(number.exact) < 10**300:
-        assert math.isclose(numbers.value(text, percent=True), number.exact)
-        assert whole is None or whole == numbers.value(text)
+            numbers.parse_finite_number(text)
+    elif abs(number.exact_value) < 10**300:
+        assert math.isclose(numbers.parse_finite_number(text, percent=True), number.exact_value)
+        assert whole is None or whole == numbers.parse_finite_number(text)
     found = summary.parse_summary({"n": text})
     assert len(found.counts) + len(found.metrics) == 1
 
@@ -81,7 +81,7 @@ def test_any_text_is_a_number_or_is_refused(text):
     ],
 )  # fmt: skip
 def test_a_number_is_read_as_people_read_it(text, value):
-    assert numbers.value(text) == value
+    assert numbers.parse_finite_number(text) == value
 
 
 @pytest.mark.parametrize(
@@ -95,14 +95,14 @@ def test_a_number_is_read_as_people_read_it(text, value):
 )  # fmt: skip
 def test_invalid_or_ambiguous_number_is_rejected(text, meanings):
     with pytest.raises(ValueError, match=meanings):
-        numbers.value(text)
+        numbers.parse_finite_number(text)
 
 
 def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
-    assert [numbers.value(text, percent=True) for text in ("85 %", "85,5%")] == [85, 85.5]
+    assert [numbers.parse_finite_number(text, percent=True) for text in ("85 %", "85,5%")] == [85, 85.5]
     assert summary.parse_summary({"wins": "55%", "score": "85 %"}) == ({}, {"wins": "55%", "score": "85 %"})
     with pytest.raises(ValueError):
-        numbers.value("85 %")
+        numbers.parse_finite_number("85 %")
 
 
 @pytest.mark.parametrize(
@@ -139,9 +139,9 @@ def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups,
 def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, line, wrong):
     (tmp_path / "stdout.log").write_text(f"{line}\n")
     template = Template(argv=("p",), summary=r"(?P<games>\S+) games (?P<wins>\S+) wins")
-    given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.required_counts(item, template))
+    given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.required_count_names(item, template))
     if wrong:
-        with pytest.raises(collect.NoResult, match=wrong) as raised:
+        with pytest.raises(collect.NoUsableResult, match=wrong) as raised:
             collect.collect_result(*given)
         assert line in str(raised.value)
     else:
@@ -168,7 +168,7 @@ def test_terminal_codes_are_removed(written, seen):
 
 @given(st.text(st.sampled_from("ab5 \t\n\x1b[]()0;1mKGAH\b\r\x07\\")))
 def test_no_escape_code_remains_in_any_text(text):
-    assert not set(terminal.visible(text)) & set("\x1b\x07\b")
+    assert not set(terminal.strip_escape_codes(text)) & set("\x1b\x07\b")
 
 
 def test_pattern_with_color_codes_still_matches():

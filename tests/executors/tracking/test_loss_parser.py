@@ -8,7 +8,7 @@ import time
 import pytest
 
 from executors.tracking import loss_parser
-from executors.tracking.loss_parser import LossReport, Steps
+from executors.tracking.loss_parser import LossReport, StepCounter
 
 
 @pytest.mark.parametrize(
@@ -78,11 +78,11 @@ def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None
 
 
 def test_steps_only_grow() -> None:
-    within_epochs = Steps()
+    within_epochs = StepCounter()
     told = [{"step": n, "epoch": epoch} for epoch in (1, 2) for n in (100, 200, 300)]
     assert [within_epochs.next(one) for one in told] == [100, 200, 300, 400, 500, 600]
     assert within_epochs.next({"epoch": 2}) == 600
-    uncounted = Steps()
+    uncounted = StepCounter()
     assert [uncounted.next({}) for _ in range(3)] == [1, 2, 3]
 
 

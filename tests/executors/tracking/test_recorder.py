@@ -10,9 +10,9 @@ import pytest
 
 from executors.tracking import reader
 from executors.tracking import recorder as loss_recorder
-from executors.tracking.reader import LossFiles, curves
+from executors.tracking.reader import LossFileReader, build_loss_curves
 from executors.tracking.recorder import LossRecorder, run_folder, run_name
-from executors.tracking.tensorboard import Point
+from executors.tracking.tensorboard import ScalarPoint
 from statemachine.settings.templates import Template
 from tests.executors.tracking.test_tensorboard import records
 
@@ -31,7 +31,7 @@ def recorder(folder: Path, template: Template | None = None) -> LossRecorder:
 
 
 def kept(folder: Path) -> list[tuple[int, dict[str, float]]]:
-    return [(point.step, dict(point.values)) for point in LossFiles(folder.parents[1]).points(CONFIG, WORK)]
+    return [(point.step, dict(point.values)) for point in LossFileReader(folder.parents[1]).points(CONFIG, WORK)]
 
 
 def add(path: Path, text: str) -> None:
@@ -101,7 +101,7 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
     add(folder / "out" / "history.csv", "2;0,25;0,4\n")
     add(folder / "stdout.log", "epoch 2: train_loss 0.25\n")
     one.look(1003)
-    found = curves(LossFiles(folder.parents[1]).points(CONFIG, WORK), 10)
+    found = build_loss_curves(LossFileReader(folder.parents[1]).points(CONFIG, WORK), 10)
     assert {name: curve.values for name, curve in found.items()} == {
         "loss": [0.9],
         "train_loss": [0.5, 0.25],
@@ -131,13 +131,15 @@ def test_long_training_is_downsampled_and_keeps_its_last_report(folder: Path, mo
 
 
 def test_response_has_the_requested_number_of_evenly_spaced_points() -> None:
-    points = [Point(step, 1000.0 + step, {"loss": float(step)}) for step in [*range(100), *range(100, 10_000, 100)]]
-    (curve,) = curves(points, 11).values()
+    points = [
+        ScalarPoint(step, 1000.0 + step, {"loss": float(step)}) for step in [*range(100), *range(100, 10_000, 100)]
+    ]
+    (curve,) = build_loss_curves(points, 11).values()
     assert curve.steps == [0, *range(900, 9000, 1000), 9900][: len(curve.steps)]
     assert len(curve.steps) <= 11
     assert curve.seconds == curve.steps
-    many = [Point(1, 0.0, {f"loss{n}": 0.5 for n in range(99)})]
-    assert len(curves(many, 5)) == reader.MAX_CURVES
+    many = [ScalarPoint(1, 0.0, {f"loss{n}": 0.5 for n in range(99)})]
+    assert len(build_loss_curves(many, 5)) == reader.MAX_CURVES
 
 
 def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -> None:

@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from executors.tracking import tensorboard
-from executors.tracking.tensorboard import Point
+from executors.tracking.tensorboard import ScalarPoint
 
 POINTS = [
-    Point(0, 1_800_000_000.5, {"policy_loss": 2.5, "value_loss": 0.75}),
-    Point(300, 1_800_000_001.0, {"policy_loss": math.nan}),
-    Point(1 << 40, 1_800_000_002.0, {"loss": 1e300, "überraschung/loss": -0.125}),
+    ScalarPoint(0, 1_800_000_000.5, {"policy_loss": 2.5, "value_loss": 0.75}),
+    ScalarPoint(300, 1_800_000_001.0, {"policy_loss": math.nan}),
+    ScalarPoint(1 << 40, 1_800_000_002.0, {"loss": 1e300, "überraschung/loss": -0.125}),
 ]
 
 
@@ -47,13 +47,13 @@ def records(data: bytes) -> Iterator[bytes]:
         data = data[16 + length :]
 
 
-def written(points: list[Point]) -> bytes:
-    return tensorboard.file_header(points[0].at_s) + tensorboard.encode(points)
+def written(points: list[ScalarPoint]) -> bytes:
+    return tensorboard.file_header(points[0].at_s) + tensorboard.encode_points(points)
 
 
 def test_the_checksum_is_that_of_the_standard() -> None:
     assert crc32c(b"123456789") == 0xE3069283
-    assert tensorboard.checksum(b"123456789") == masked(b"123456789") != zlib.crc32(b"123456789")
+    assert tensorboard.masked_crc32c(b"123456789") == masked(b"123456789") != zlib.crc32(b"123456789")
 
 
 def test_a_file_has_the_records_and_messages_that_tensorboard_reads() -> None:
@@ -66,7 +66,7 @@ def test_a_file_has_the_records_and_messages_that_tensorboard_reads() -> None:
 
 def test_what_was_written_is_read_again() -> None:
     data = written(POINTS)
-    found, end = tensorboard.decode(data)
+    found, end = tensorboard.decode_points(data)
     assert end == len(data)
     assert [(point.step, point.at_s) for point in found] == [(point.step, point.at_s) for point in POINTS]
     assert math.isnan(found[1].values["policy_loss"])
@@ -77,19 +77,19 @@ def test_partially_written_record_is_not_read() -> None:
     data = written(POINTS)
     start = len(written(POINTS[:2]))
     for cut in range(start, len(data)):
-        found, end = tensorboard.decode(data[:cut])
+        found, end = tensorboard.decode_points(data[:cut])
         assert (len(found), end) == (2, start)
 
 
 @given(st.lists(st.tuples(st.integers(0, 10_000), st.integers(1, 255)), max_size=4), st.integers(0, 10_000))
 def test_any_corrupted_file_is_valid_after_repair(flips: list[tuple[int, int]], cut: int) -> None:
-    points = [Point(step, 1e9 + step, {"loss": step / 8}) for step in range(20)]
+    points = [ScalarPoint(step, 1e9 + step, {"loss": step / 8}) for step in range(20)]
     data = bytearray(written(points))
     for at, bits in flips:
         data[at % len(data)] ^= bits
     whole = tensorboard.repair_records(data[: cut % len(data)] + written(points[:2]))
     assert b"brain.Event:2" in next(records(whole))
-    found, end = tensorboard.decode(whole)
+    found, end = tensorboard.decode_points(whole)
     assert end == len(whole)
     assert all(point.values == {"loss": point.step / 8} for point in found)
     assert [point.step for point in found[-2:]] == [0, 1]

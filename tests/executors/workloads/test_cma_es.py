@@ -8,7 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.search_messages import CHUNK_CHARS, Candidates, Question, join, split
+from executors.jobs.search_messages import (
+    CHUNK_CHARS,
+    CandidatesRequest,
+    CandidatesResponse,
+    decode_message_chunks,
+    encode_message_chunks,
+)
 from executors.workloads import cma_es
 from executors.workloads.contract import StopSignal, WorkloadError
 from statemachine.commands import encode_command
@@ -27,12 +33,12 @@ MIXED = (
 
 def found(search: StartSearch, cost, generations: int) -> tuple[float, tuple[str, ...]]:
     """Return the best candidate after the given number of generations."""
-    question, best = Question(search, 1), (math.inf, ())
+    question, best = CandidatesRequest(search, 1), (math.inf, ())
     for generation in range(2, generations + 2):
         answer = cma_es.answer(question)
         values = [cost(one) for one in answer.candidates]
         best = min([best, *zip(values, answer.candidates, strict=True)])
-        question = Question(search, generation, answer.optimizer, tuple(map(repr, values)))
+        question = CandidatesRequest(search, generation, answer.optimizer, tuple(map(repr, values)))
     return best
 
 
@@ -50,7 +56,7 @@ def test_numbers_integers_and_choices_are_searched_together():
 
 def test_candidates_stay_between_their_bounds_and_are_near_the_start_at_first():
     search = StartSearch("s", MIXED, population=100, sigma_milli=10)
-    for rate, blocks, width, engine in cma_es.answer(Question(search, 1)).candidates:
+    for rate, blocks, width, engine in cma_es.answer(CandidatesRequest(search, 1)).candidates:
         assert 0.0005 < float(rate) < 0.002
         assert 1 <= int(blocks) <= 12
         assert 16 <= int(width) <= 4096
@@ -65,41 +71,41 @@ def test_a_space_may_have_one_kind_of_parameter(space: tuple[Dimension, ...]):
 
 def test_same_request_gives_the_same_response():
     search = StartSearch("s", MIXED, seed=3)
-    first = cma_es.answer(Question(search, 1))
-    assert first.candidates == cma_es.answer(Question(search, 1)).candidates
-    assert first.candidates != cma_es.answer(Question(StartSearch("s", MIXED, seed=4), 1)).candidates
-    second = Question(search, 2, first.optimizer, tuple(map(str, range(len(first.candidates)))))
+    first = cma_es.answer(CandidatesRequest(search, 1))
+    assert first.candidates == cma_es.answer(CandidatesRequest(search, 1)).candidates
+    assert first.candidates != cma_es.answer(CandidatesRequest(StartSearch("s", MIXED, seed=4), 1)).candidates
+    second = CandidatesRequest(search, 2, first.optimizer, tuple(map(str, range(len(first.candidates)))))
     assert cma_es.answer(second).candidates == cma_es.answer(second).candidates
 
 
 def test_failed_candidates_are_the_worst_and_unknown_ones_do_not_count():
-    assert cma_es._costs(("1", FAILED, "", "3"), maximize=False) == [1.0, 5.0, None, 3.0]
-    assert cma_es._costs(("1", FAILED, "3"), maximize=True) == [-1.0, 1.0, -3.0]
-    assert cma_es._costs((FAILED, FAILED), maximize=False) == [0.0, 0.0]
+    assert cma_es._results_to_costs(("1", FAILED, "", "3"), maximize=False) == [1.0, 5.0, None, 3.0]
+    assert cma_es._results_to_costs(("1", FAILED, "3"), maximize=True) == [-1.0, 1.0, -3.0]
+    assert cma_es._results_to_costs((FAILED, FAILED), maximize=False) == [0.0, 0.0]
 
 
 def test_the_largest_search_fits_into_the_log():
     space = tuple(Dimension(f"parameter-{n}", "-1000000", "1000000") for n in range(64))
     search = StartSearch("s", space, population=MAX_NUMBERS // 64)
-    answer = cma_es.answer(Question(search, 1))
+    answer = cma_es.answer(CandidatesRequest(search, 1))
     values = tuple(repr(float(one[0])) for one in answer.candidates)
-    question = Question(search, 2, answer.optimizer, values)
+    question = CandidatesRequest(search, 2, answer.optimizer, values)
     answer = cma_es.answer(question)
     command = BeginGeneration("s", 2, answer.candidates, answer.optimizer)
     assert len(encode_command(command)) < MAX_COMMAND_BYTES
-    pieces = split(question)
+    pieces = encode_message_chunks(question)
     assert len(pieces) <= 128
     assert max(map(len, pieces.values())) <= CHUNK_CHARS
-    assert join(pieces, Question) == question
-    assert sum(map(len, split(answer).values())) < MAX_COMMAND_BYTES - 10_000
+    assert decode_message_chunks(pieces, CandidatesRequest) == question
+    assert sum(map(len, encode_message_chunks(answer).values())) < MAX_COMMAND_BYTES - 10_000
 
 
 def test_the_program_reads_its_question_and_writes_its_answer(tmp_path: Path):
-    question = Question(StartSearch("s", MIXED), 1)
-    (tmp_path / "spec.json").write_text(json.dumps({"params": split(question)}))
+    question = CandidatesRequest(StartSearch("s", MIXED), 1)
+    (tmp_path / "spec.json").write_text(json.dumps({"params": encode_message_chunks(question)}))
     assert cma_es.main(["--job-dir", str(tmp_path)], StopSignal()) == 0
     result = json.loads((tmp_path / "result.json").read_text())
-    assert join(result["metrics"], Candidates) == cma_es.answer(question)
+    assert decode_message_chunks(result["metrics"], CandidatesResponse) == cma_es.answer(question)
     assert result["counts"] == {"candidates": 8}
 
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import torch
 
-from executors.results.outcome import Failure, judge
+from executors.results.outcome import Failure, classify_job_outcome
 from executors.workloads import devices, evaluation, games, selfplay, training
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.nn import net
@@ -41,7 +41,7 @@ def simulate(monkeypatch: pytest.MonkeyPatch, fault: str = "", visible: str | No
             raise RuntimeError(fault)
         return real(*size, **options)
 
-    monkeypatch.setattr(devices, "_has_driver", lambda: True)
+    monkeypatch.setattr(devices, "_has_gpu_driver", lambda: True)
     monkeypatch.setattr(torch.backends.cuda, "is_built", lambda: fault != "cpu_build")
     monkeypatch.setattr(torch.cuda, "is_available", is_available)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda: "Tesla T4")
@@ -76,7 +76,7 @@ def test_an_unusable_gpu_fails_the_job_only_when_it_was_granted(
     simulate(monkeypatch, fault)
     with pytest.raises(devices.UnusableGpuError) as raised:
         devices.select("auto")
-    verdict = judge(code(1), None, work(), PLAIN, stderr=f"{raised.value}\n")
+    verdict = classify_job_outcome(code(1), None, work(), PLAIN, stderr=f"{raised.value}\n")
     assert isinstance(verdict, Failure)
     assert (verdict.error_class, evidence in verdict.error) == ("cuda", True)
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES")

@@ -144,7 +144,7 @@ def test_an_error_says_which_player_cannot_play(tmp_path: Path) -> None:
         evaluation.main(words, StopSignal())
 
 
-TUNED = heuristic_weights.encode({"centre": "0.5", "build": "1", "block": "1"})
+TUNED = heuristic_weights.encode_weights({"centre": "0.5", "build": "1", "block": "1"})
 
 
 def test_the_heuristic_with_better_weights_beats_the_one_with_its_own(tmp_path: Path) -> None:
@@ -154,15 +154,15 @@ def test_the_heuristic_with_better_weights_beats_the_one_with_its_own(tmp_path: 
     as_text, as_file = (run(tmp_path, "--a", word, *against) for word in (TUNED, str(file)))
     assert as_text["metrics"] == as_file["metrics"]
     assert float(as_text["metrics"]["score"]) > 0.7  # type: ignore[index]
-    usual = heuristic_weights.encode({"centre": "1"})
+    usual = heuristic_weights.encode_weights({"centre": "1"})
     assert 0.4 < float(run(tmp_path, "--a", usual, *against)["metrics"]["score"]) < 0.6  # type: ignore[index]
 
 
 @pytest.mark.parametrize(
     ("text", "value"),
     [
-        (heuristic_weights.encode({"material": "1"}), "centre.*build.*block"),
-        (heuristic_weights.encode({"build": "1e9"}), "'build'"),
+        (heuristic_weights.encode_weights({"material": "1"}), "centre.*build.*block"),
+        (heuristic_weights.encode_weights({"build": "1e9"}), "'build'"),
         ('{"best_weights": {}}', "best_weights"),
         ('{"profiles": {"other": {"weights": {}}}}', "other"),
         ("{", "{"),

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.play import BUILT_IN
 from executors.engines.protocol import BadMove, NoTurn
 from executors.workloads import init
 from executors.workloads.contract import StopSignal
 
 
-def start(tmp_path: Path, config: str, model: Path) -> GameProgram:
-    return GameProgram(tmp_path / "played", BUILT_IN, model, config, {})
+def start(tmp_path: Path, config: str, model: Path) -> EngineProcess:
+    return EngineProcess(tmp_path / "played", BUILT_IN, model, config, {})
 
 
 @pytest.fixture

@@ -169,7 +169,7 @@ def test_remaining_score_is_split_among_other_seats_by_later_plies() -> None:
 def test_the_heuristic_plays_with_the_weights_it_is_given(tmp_path: Path) -> None:
     words = ["--config", "connect4_2p", "--engine", "heuristic", "--games", "20", "--seed", "1", "--job-dir"]
     file = tmp_path / "weights"
-    file.write_text(heuristic_weights.encode({"build": "2", "block": "2"}))
+    file.write_text(heuristic_weights.encode_weights({"build": "2", "block": "2"}))
     made = []
     for name, more in (("own", []), ("none", ["--weights="]), ("given", ["--weights", str(file)])):
         assert selfplay.main([*words, str(tmp_path / name), *more], StopSignal()) == 0
@@ -188,4 +188,4 @@ def test_a_file_has_every_game_that_is_counted_however_long_the_openings_are(
     outputs = programs.result(tmp_path)["outputs"]
     assert sum(one["counts"]["games"] for one in outputs) == 200
     for one in outputs:
-        assert importer.shard(tmp_path / "out" / one["path"]) == (key, one["counts"]["games"])
+        assert importer.inspect_npz_shard(tmp_path / "out" / one["path"]) == (key, one["counts"]["games"])

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from executors.agent.interactive import show as shown_games
-from executors.agent.interactive.show import NotShown
+from executors.agent.interactive.show import GameDisplayError
 from executors.workloads import games, selfplay, show
 from executors.workloads.contract import StopSignal, WorkloadError
 
@@ -73,7 +73,7 @@ def test_missing_game_and_foreign_file_are_reported(tmp_path: Path) -> None:
     file = played(tmp_path, "connect4_2p", "random")
     with pytest.raises(WorkloadError, match=r"\b4\b"):
         show.read(file, 4)
-    with pytest.raises(NotShown, match=r"\[show\]"):
+    with pytest.raises(GameDisplayError, match=r"\[show\]"):
         shown_games.run(tmp_path / "place", shown_games.BUILT_IN, Path(__file__), "connect4_2p", 1)
     assert len(shown_games.run(tmp_path / "place", shown_games.BUILT_IN, file, "connect4_2p", 3)) > 4
     assert not (tmp_path / "place").exists()

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.protocol.http_ranges import validate_range
+from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
 from tests.support.memory_replica import MemoryReplica
 
 DEEP = 100_000
@@ -175,7 +175,7 @@ class TestRanges:
 
     async def test_duplicate_range_headers_are_ignored(self) -> None:
         headers = [(b"range", b"bytes=0-1"), (b"range", b"bytes=2-3"), (b"host", b"x")]
-        validate_range(headers, 10, "it")
+        drop_unsupported_range_header(headers, 10, "it")
         assert headers == [(b"host", b"x")]
 
 

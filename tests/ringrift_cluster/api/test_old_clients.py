@@ -117,7 +117,7 @@ async def test_selfplay_that_is_started_the_old_way_is_played_by_the_program_of_
     work = (await client.post("/selfplay/start", json=asked)).json()["work_id"]
     row = replica.machine.state.work[work]
     assert (row.spec.template, row.spec.params) == ("selfplay", {"games": "7", "engine": "mcts"})
-    assert replica.machine.state.needs_of(row.spec).gpus == 1
+    assert replica.machine.state.resource_needs(row.spec).gpus == 1
 
 
 async def test_the_numbers_of_an_old_result_count(client: httpx.AsyncClient, replica: MemoryReplica) -> None:

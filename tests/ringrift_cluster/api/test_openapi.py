@@ -10,7 +10,7 @@ import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.protocol.base import as_json
+from ringrift_cluster.protocol.base import to_plain_data
 from ringrift_cluster.protocol.problems import MEDIA_TYPE, ProblemDocument
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.endpoints import ENDPOINTS, Endpoint
@@ -164,13 +164,13 @@ async def test_path_parameters_of_the_document_are_those_of_the_handlers(documen
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.bodies], ids=str)
 def test_the_example_of_a_body_is_one_that_the_route_takes(endpoint: Endpoint) -> None:
     raw = msgspec.json.encode(endpoint.example)
-    assert as_json(msgspec.json.decode(raw, type=endpoint.bodies[0])) == endpoint.example
+    assert to_plain_data(msgspec.json.decode(raw, type=endpoint.bodies[0])) == endpoint.example
 
 
 @pytest.mark.parametrize("endpoint", [e for e in ENDPOINTS if e.answers], ids=str)
 def test_the_example_of_an_answer_has_the_type_of_the_answer(endpoint: Endpoint) -> None:
     raw = msgspec.json.encode(endpoint.answer)
-    assert as_json(msgspec.json.decode(raw, type=endpoint.answers[0])) == endpoint.answer
+    assert to_plain_data(msgspec.json.decode(raw, type=endpoint.answers[0])) == endpoint.answer
 
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=str)

@@ -8,7 +8,7 @@ import pytest
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.errors import rejection_problem
+from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.protocol import problems
 from ringrift_cluster.protocol.problems import MEDIA_TYPE, ProblemDocument
 from statemachine import replica as rp
@@ -62,7 +62,7 @@ def test_every_replica_error_is_in_the_table() -> None:
 
 
 def test_a_code_of_a_newer_release_is_told_as_a_conflict() -> None:
-    found = rejection_problem(Rejected("from_the_future", "it says so"))
+    found = rejection_to_problem(Rejected("from_the_future", "it says so"))
     assert (found.code, found.detail) == (Code.CONFLICT, "it says so")
 
 

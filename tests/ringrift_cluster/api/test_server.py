@@ -12,24 +12,24 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.server import http_server
-from ringrift_cluster.connections.limits import Connections
-from ringrift_cluster.node.process import _listener
+from ringrift_cluster.api.server import create_http_server
+from ringrift_cluster.connections.limits import ConnectionTracker
+from ringrift_cluster.node.process import _open_http_socket
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
 
 
 @pytest.fixture
-def connections() -> Connections:
-    return Connections()
+def connections() -> ConnectionTracker:
+    return ConnectionTracker()
 
 
 @pytest.fixture
-async def served(services: Services, connections: Connections) -> AsyncIterator[httpx.AsyncClient]:
+async def served(services: Services, connections: ConnectionTracker) -> AsyncIterator[httpx.AsyncClient]:
     """A client of the server and the listening socket that a node uses."""
-    with _listener(SimpleNamespace(bind="127.0.0.1", port=0)) as listener:
+    with _open_http_socket(SimpleNamespace(bind="127.0.0.1", port=0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        server = http_server(services, connections, None)
+        server = create_http_server(services, connections, None)
         serving = asyncio.create_task(server.serve(sockets=[listener]))
         try:
             async with httpx.AsyncClient(base_url=url, timeout=10) as client:
@@ -62,7 +62,7 @@ async def test_a_refused_body_does_not_spoil_the_next_request(served: httpx.Asyn
 
 
 async def test_small_answers_do_not_wait_for_delayed_acknowledgements(
-    served: httpx.AsyncClient, connections: Connections
+    served: httpx.AsyncClient, connections: ConnectionTracker
 ) -> None:
     await served.get("/election/leader")
     (connection,) = connections.open

@@ -20,8 +20,8 @@ from typing import Any
 from unittest import mock
 
 from ringrift_cluster.autoscaler.costs import RentalCosts, rental_costs
-from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
-from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed, ProviderInstance, SoldOut
+from ringrift_cluster.autoscaler.policy import MachineOffer, build_peer_facts
+from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, ProviderFailed, ProviderInstance
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -91,10 +91,10 @@ class Cloud:
         self.machines = [one for one in self.machines if self.world.now < one.ended + LATE_S]
         return [one for one in self.machines if one.began <= self.world.now < one.ended]
 
-    async def types(self) -> list[Offer]:
+    async def types(self) -> list[MachineOffer]:
         if self.odds(0.05):
             raise ProviderFailed("no types today")
-        return [Offer(name, cents, build_peer_facts(4, 16)) for name, cents in PRICES.items()]
+        return [MachineOffer(name, cents, build_peer_facts(4, 16)) for name, cents in PRICES.items()]
 
     async def list(self) -> list[ProviderInstance]:
         if self.odds(0.02):
@@ -114,7 +114,7 @@ class Cloud:
         self.asked.append(wanted)
         self.on_create()
         if self.odds(0.1):
-            raise SoldOut("there are none")
+            raise MachineTypeUnavailable("there are none")
         if self.odds(0.1):
             raise ProviderFailed("quota exceeded")
         lag = self.world.between(0.0, LATE_S) if self.odds(0.3) else 0.0

@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, rental_costs, update_rentals
 from ringrift_cluster.autoscaler.instances import (
     DRAIN_DEADLINE_MS,
-    Destroy,
     DrainNode,
     ProviderCall,
     ProviderInstance,
     RemoveMachine,
+    TerminateMachine,
     UpdateMachine,
     group_by_name,
-    next_step,
-    obstacle,
+    next_machine_step,
+    termination_blocked_reason,
 )
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
@@ -36,12 +36,12 @@ HERE = (ProviderInstance("r", "i-1"),)
 
 def step(cluster: Cluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool):
     told = {"gone": False, "hurry": False, **more}
-    return next_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
+    return next_machine_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
 
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     cluster = given(node("r"), item("w"), bound("w", "r"))
-    reason = obstacle(cluster.state, "r")
+    reason = termination_blocked_reason(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
     assert step(cluster) == DrainNode(reason, 0)
     cluster.do(DrainPeer("r", True))
@@ -53,14 +53,14 @@ def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
 
 def test_voter_is_not_terminated_even_on_operator_request():
     cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).after(600_000)
-    reason = obstacle(cluster.state, "r")
+    reason = termination_blocked_reason(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
     assert step(cluster) == DrainNode(reason, 0)
 
 
 def test_terminating_machine_is_destroyed_before_it_counts_as_gone():
     cluster = given().after(HOUR_MS)
-    assert step(cluster, there=(), gone=True) == Destroy((ProviderInstance("r", "i-1"),))
+    assert step(cluster, there=(), gone=True) == TerminateMachine((ProviderInstance("r", "i-1"),))
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == RemoveMachine()
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy")) is None, "it still runs"
 
@@ -142,7 +142,7 @@ def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
     cluster.do(setting("artifacts", Artifacts(copies={"default": 0})))
     assert step(cluster) is None
     cluster.do(AddHolder(FILE, "other"))
-    assert step(cluster) == Destroy(HERE)
+    assert step(cluster) == TerminateMachine(HERE)
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them
     assert step(cluster, **{budget: True}) is None
     cluster.after(COPY_MS, beating=["r"])
     assert step(cluster) is None
-    assert (step(cluster, **{budget: True}) == Destroy(HERE)) == destroyed
+    assert (step(cluster, **{budget: True}) == TerminateMachine(HERE)) == destroyed
 
 
 def test_a_free_machine_keeps_its_games_whatever_the_budget():
@@ -175,10 +175,10 @@ def test_unreachable_terminating_node_is_kept_until_retired_or_gone():
     cluster = holding().after(2_000, beating=["r"])
     assert step(cluster.after(60_000)) is None
     assert step(cluster.after(180_000)) is None
-    assert step(cluster, there=(), gone=True) == Destroy(HERE)
+    assert step(cluster, there=(), gone=True) == TerminateMachine(HERE)
     cluster.do(RemovePeer("r"))
-    assert step(cluster) == Destroy(HERE)
+    assert step(cluster) == TerminateMachine(HERE)
 
 
 def test_a_dead_machine_that_an_operator_gives_back_is_destroyed():
-    assert step(holding().after(240_000)) == Destroy(HERE)
+    assert step(holding().after(240_000)) == TerminateMachine(HERE)

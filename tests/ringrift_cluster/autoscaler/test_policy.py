@@ -7,7 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory, build_peer_facts, decide
+from ringrift_cluster.autoscaler.policy import (
+    MachineOffer,
+    ScalingDecision,
+    ScalingMemory,
+    build_peer_facts,
+    decide_scaling,
+)
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
@@ -16,9 +22,9 @@ from statemachine.types import Needs, VoterInfo
 from tests.support.messages import numbers_in
 from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
 
-CPU = Offer("cpu", 5, build_peer_facts(4, 16))
-BIG = Offer("big", 9, build_peer_facts(16, 64))
-GPU = Offer("gpu", 70, build_peer_facts(8, 64, 1, 24))
+CPU = MachineOffer("cpu", 5, build_peer_facts(4, 16))
+BIG = MachineOffer("big", 9, build_peer_facts(16, 64))
+GPU = MachineOffer("gpu", 70, build_peer_facts(8, 64, 1, 24))
 OFFERS = (GPU, BIG, CPU)
 POLICY = Autoscaling(enabled=True, budget_cents=1_000)
 HOUR_MS = 3_600_000
@@ -44,7 +50,7 @@ def decided(
 ) -> ScalingDecision:
     now = cluster.state.now_ms
     idle = dict.fromkeys(cluster.state.machines(), now - idle_ms)
-    return decide(cluster.state, policy, OFFERS, ScalingMemory(idle, now - ended_ms, rentals))
+    return decide_scaling(cluster.state, policy, OFFERS, ScalingMemory(idle, now - ended_ms, rentals))
 
 
 def types(decision: ScalingDecision) -> list[str]:

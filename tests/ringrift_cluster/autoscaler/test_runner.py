@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import runner as scaling_runner
 from ringrift_cluster.autoscaler.instances import ProviderInstance
-from ringrift_cluster.autoscaler.policy import Offer, build_peer_facts
-from ringrift_cluster.autoscaler.provider import LaunchRequest, Provider, ProviderFailed, SoldOut
+from ringrift_cluster.autoscaler.policy import MachineOffer, build_peer_facts
+from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.supervise import TaskReport
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork
@@ -49,15 +49,15 @@ class Cloud:
         #: If set, `create` creates the machine but its response is lost.
         self.silent = False
 
-    async def types(self) -> list[Offer]:
-        return [Offer("small", 5, build_peer_facts(4, 16)), Offer("large", 9, build_peer_facts(16, 64))]
+    async def types(self) -> list[MachineOffer]:
+        return [MachineOffer("small", 5, build_peer_facts(4, 16)), MachineOffer("large", 9, build_peer_facts(16, 64))]
 
     async def list(self) -> list[ProviderInstance]:
         return [one for name, one in self.machines.items() if name not in self.hidden] + self.twins
 
     async def create(self, wanted: LaunchRequest) -> ProviderInstance:
         if wanted.type in self.sold_out:
-            raise SoldOut("zone exhausted")
+            raise MachineTypeUnavailable("zone exhausted")
         self.created.append(wanted)
         made = self.machines.setdefault(wanted.name, ProviderInstance(wanted.name, f"i-{len(self.machines)}"))
         if self.silent:
@@ -300,7 +300,7 @@ async def test_a_type_whose_machines_never_join_costs_two_machines(level):
     assert len(site.cloud.created) == 2
     assert (site.cloud.machines, site.machines) == ({}, {})
     assert "small" in site.report.does
-    kinds = [alarm.kind for alarm in alarms(site.replica.machine.state)]
+    kinds = [alarm.kind for alarm in active_alarms(site.replica.machine.state)]
     assert ("machines_without_node" in kinds) == (level == 3)
 
 
@@ -315,14 +315,14 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert list(site.cloud.machines) == [name, "rented-other-1"]
     state = site.replica.machine.state
     assert inventory.fleet(state).unknown_machines == [name]
-    assert "unknown_machines" in {alarm.kind for alarm in alarms(state)}
+    assert "unknown_machines" in {alarm.kind for alarm in active_alarms(state)}
     assert f"ringrift-node fleet terminate {name}" in site.report.does
     site.replica.run(setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back"))))
     await site.poll()
     assert site.replica.machine.state.rentals.machines[name].cents == 9, "as much as the dearest type"
     await site.poll(times=10, each_ms=MINUTE_MS)
     assert (list(site.cloud.machines), site.machines) == (["rented-other-1"], {})
-    assert "unknown_machines" not in {alarm.kind for alarm in alarms(state)}
+    assert "unknown_machines" not in {alarm.kind for alarm in active_alarms(state)}
 
 
 async def test_ineffective_destroy_is_retried_and_raises_an_alert():
@@ -337,7 +337,7 @@ async def test_ineffective_destroy_is_retried_and_raises_an_alert():
     site.cloud.immortal = True
     await site.poll(times=70, each_ms=MINUTE_MS)
     assert site.cloud.destroyed > 5
-    (alarm,) = alarms(site.replica.machine.state)
+    (alarm,) = active_alarms(site.replica.machine.state)
     assert alarm.kind == "machines_not_ended"
     assert name in alarm.sentence
     assert 60 <= alarm.waited_ms / MINUTE_MS < 70
@@ -411,7 +411,7 @@ async def test_duplicate_machine_type_uses_the_highest_price(tmp_path: Path):
 
 
 async def test_a_provider_can_say_that_it_made_nothing(tmp_path: Path):
-    with pytest.raises(SoldOut, match="no L4 in any zone"):
+    with pytest.raises(MachineTypeUnavailable, match="no L4 in any zone"):
         await Provider(said(tmp_path, '{"sold_out": "no L4 in any zone"}')).create(LaunchRequest("r", "l4", ()))
 
 

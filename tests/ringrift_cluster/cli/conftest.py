@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
@@ -37,8 +37,8 @@ def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
         JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0"),))),
     )
     services = server[0]
-    services.replica, services.heartbeats, services.files.logs = voter, voter, Logs(tmp_path)
-    services.links.feed = FeedApp(voter)
+    services.replica, services.heartbeats, services.files.logs = voter, voter, JobLogReader(tmp_path)
+    services.links.feed = ReplicationApp(voter)
     return voter
 
 

@@ -22,7 +22,7 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     browser_file = own.browser_ca if is_own_cluster else directory / "browser.pem"
 
     def is_trusted(node: str, host: str) -> bool:
-        return shakes_hands(browser_file.read_bytes(), certs.read_pair(directory, node), host, tmp_path)
+        return shakes_hands(browser_file.read_bytes(), certs.read_key_pair(directory, node), host, tmp_path)
 
     certs.init(directory)
     certs.issue_one("a", ["10.0.0.1"], True, directory)

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from executors.jobs.job_dir import file_name
+from executors.jobs.job_dir import id_to_file_name
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import jobs
 from ringrift_cluster.cli.core import checks, context, id_prefixes, watch
@@ -108,7 +108,7 @@ def test_a_closed_pipe_is_not_reported_as_a_refusal(cli: Any, monkeypatch: pytes
 def test_logs_add_stderr_without_changing_stdout(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, condition: str | None, follow: tuple[str, ...]
 ) -> None:
-    folder = tmp_path / "jobs" / f"{file_name('w1.1')}-7"
+    folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-7"
     folder.mkdir(parents=True)
     for name, text in {"stdout.log": "progress\n", "stderr.log": "Traceback\n", "exit.json": "{}"}.items():
         (folder / name).write_text(text)

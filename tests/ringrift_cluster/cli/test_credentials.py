@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import with_https
+from ringrift_cluster.cli.core.context import default_to_https
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter, services_of
 from tests.support.messages import mentions
@@ -127,8 +127,8 @@ def test_an_authority_and_certificates_are_made_shown_and_renewed(tmp_path: Path
 
 
 def test_addresses_are_https_where_the_authority_is_known(tmp_path: Path) -> None:
-    assert with_https("http://127.0.0.1:8770") == "https://127.0.0.1:8770"
-    assert with_https("a:1, b:2,http://c:3") == "https://a:1,https://b:2,http://c:3"
+    assert default_to_https("http://127.0.0.1:8770") == "https://127.0.0.1:8770"
+    assert default_to_https("a:1, b:2,http://c:3") == "https://a:1,https://b:2,http://c:3"
     nothing = runner.invoke(app, ["status"], env={"RINGRIFT_TLS_CA": str(tmp_path / "none")})
     assert nothing.exit_code == 2
     assert mentions(nothing.output, "RINGRIFT_TLS_CA", tmp_path / "none")

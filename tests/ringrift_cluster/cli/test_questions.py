@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
-from executors.jobs.job_dir import file_name
-from executors.jobs.logs import Logs
+from executors.jobs.job_dir import id_to_file_name
+from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.history import parse_day
@@ -76,7 +76,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     voter.run(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
     fence = voter.machine.state.jobs["sp-1.1"].fence
     voter.run(FailJob("sp-1.1", fence, "user", "KeyError: 'board'", 1))
-    folder = tmp_path / "jobs" / f"{file_name('sp-1.1')}-{fence}"
+    folder = tmp_path / "jobs" / f"{id_to_file_name('sp-1.1')}-{fence}"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text("playing\n")
     (folder / "exit.json").write_text("{}")
@@ -84,7 +84,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     begin, end = (second // 60 for second in parse_day("yesterday", datetime.now()))
     for minute, games in ((begin, 100.0), (begin + 700, 1334.0), (end, 1334.0), (end + 1, 1400.0)):
         history.add(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
-    services.files.logs = Logs(tmp_path)
+    services.files.logs = JobLogReader(tmp_path)
     best = services.files.blobs.add(b"the best net")
     champion = voter.machine.state.index.champions[HERE]
     # This node has the model file and accepts jobs, so it plays the game.

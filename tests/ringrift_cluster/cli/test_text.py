@@ -18,13 +18,13 @@ import pytest
 from click.testing import CliRunner
 from rich.cells import cell_len
 
-from executors.jobs.job_dir import file_name
-from executors.jobs.logs import Logs
+from executors.jobs.job_dir import id_to_file_name
+from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.work import parse_size
 from ringrift_cluster.cli.core import context
-from ringrift_cluster.cli.render.format import one_line, short, size, span
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_duration, shorten_digest
 from ringrift_cluster.cli.render.output import _wrap_text
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob
@@ -43,7 +43,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node with one failed job that has a log."""
     home = tmp_path_factory.mktemp("node")
     voter = Voter("a", home)
-    folder = home / "jobs" / f"{file_name('w1.1')}-1"
+    folder = home / "jobs" / f"{id_to_file_name('w1.1')}-1"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_bytes(LOG)
     (folder / "stderr.log").write_bytes(b"\x1b]0;owned\x07red\r\n\t\xe7\xa2\x81 \xe2\x80\xaetxt\n")
@@ -54,7 +54,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     voter.run(AddWork("w2", "export", params={"note": "a\nb"}))
     voter.run(RegisterArtifact("a" * 64, 12, "other", "", "a"))
     services = services_of(voter, {"a": "http://127.0.0.1:1"})
-    services.files.logs = Logs(home)
+    services.files.logs = JobLogReader(home)
     with served(create_app(services)) as found:
         yield found
 
@@ -201,7 +201,7 @@ def test_a_parameter_with_a_line_break_makes_no_new_line(url: str) -> None:
 
 
 def test_cursor_control_characters_are_escaped() -> None:
-    assert one_line("a\tb\r\nc\x1b[0m\u2028 \u7881\u00a0") == r"a\tb\r\nc\x1b[0m\u2028" + " \u7881\u00a0"
+    assert escape_to_one_line("a\tb\r\nc\x1b[0m\u2028 \u7881\u00a0") == r"a\tb\r\nc\x1b[0m\u2028" + " \u7881\u00a0"
 
 
 def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,7 +242,7 @@ def test_invalid_size_is_reported():
 
 
 def test_spans_and_sizes_are_said_as_people_say_them() -> None:
-    assert [span(ms) for ms in (0, 45_000, 600_000, 12_600_000, 300_000_000, -1)] == [
+    assert [format_duration(ms) for ms in (0, 45_000, 600_000, 12_600_000, 300_000_000, -1)] == [
         "0 s",
         "45 s",
         "10 min",
@@ -250,11 +250,11 @@ def test_spans_and_sizes_are_said_as_people_say_them() -> None:
         "3.5 d",
         "-",
     ]
-    assert [size(n) for n in (0, 1023, 2048, 3 * 2**30, 5 * 2**40)] == [
+    assert [format_byte_size(n) for n in (0, 1023, 2048, 3 * 2**30, 5 * 2**40)] == [
         "0 B",
         "1023 B",
         "2.0 KiB",
         "3.0 GiB",
         "5.0 TiB",
     ]
-    assert short("ab" * 32 + "@policy-only") == "abababababab@policy-only"
+    assert shorten_digest("ab" * 32 + "@policy-only") == "abababababab@policy-only"

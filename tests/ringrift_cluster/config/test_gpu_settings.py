@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.machine.gpu.grant import parse_setting
+from executors.machine.gpu.grant import parse_gpus_setting
 from executors.workloads import games
 from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.config import node_settings, settings_profiles
@@ -16,7 +16,7 @@ from statemachine.settings.game_configs import GameConfig
 
 def load(folder: Path, value: str) -> tuple[str, ...] | None:
     (folder / "node.toml").write_text(f"gpus = {value}\n")
-    return parse_setting(node_settings.load({}, folder / "node.toml").gpus)
+    return parse_gpus_setting(node_settings.load_node_settings({}, folder / "node.toml").gpus)
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_a_training_reserves_its_activations_and_a_margin(board: str) -> None:
 
     from executors.workloads.nn import net
 
-    game, sizes = games.load(f"{board}_4p"), settings_profiles.fleet_sizes(board, 4)
+    game, sizes = games.load(f"{board}_4p"), settings_profiles.fleet_hyperparameters(board, 4)
     network = net.untrained(game, NetSpec(game.key, sizes.channels, sizes.blocks, lines=True), 0).train()
 
     def saved_bytes(positions: int) -> int:
@@ -56,7 +56,7 @@ def test_a_training_reserves_its_activations_and_a_margin(board: str) -> None:
 
     one, two = saved_bytes(1), saved_bytes(2)
     activations = one + (two - one) * (sizes.batch_size - 1)
-    config = settings_profiles.fleet()[f"config/{game.key}"]
+    config = settings_profiles.fleet_profile()[f"config/{game.key}"]
     assert isinstance(config, GameConfig)
     assert config.training.stage.needs is not None
     assert config.training.stage.needs.vram_bytes >= 1.2 * activations + (1 << 30)

@@ -10,7 +10,7 @@ from executors.jobs import templates
 from executors.workloads import evaluation, init, selfplay, training
 from executors.workloads.games.boards import CONFIGS
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.work_items import work_item
+from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
@@ -46,7 +46,7 @@ def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str
             ("training", config.training.stage),
             ("evaluation", config.gate.stage),
         ):
-            work = work_item(f"{work_type}-{key}", work_type, key, stage, params=rest)
+            work = build_stage_item(f"{work_type}-{key}", work_type, key, stage, params=rest)
             template = made[f"template/{stage.template}"]
             assert isinstance(template, Template)
             found.append((key, work, template))
@@ -70,7 +70,7 @@ def argv(work: AddWork, template: Template, folder: Path) -> list[str]:
         needs=Needs(),
         timeout_ms=1,
     )
-    paths = templates.Paths(
+    paths = templates.JobPaths(
         job_dir=folder,
         python="python",
         inputs={name: folder / name for name in ("model", "init", "a", "b", "games-0000.npz")},

@@ -9,10 +9,15 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.compat.variables import ignored_variables
-from ringrift_cluster.config.derived_config import NodeConfig, node_config, resolve, resolve_shell_fallbacks
-from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_id
-from ringrift_cluster.config.node_settings import Role, Settings, load
+from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.config.derived_config import (
+    NodeConfig,
+    load_node_config,
+    resolve_node_config,
+    resolve_shell_fallbacks,
+)
+from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_node_id
+from ringrift_cluster.config.node_settings import Role, Settings, load_node_settings
 from tests.support.messages import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"
@@ -27,7 +32,9 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def decide(stored_id: str | None = None, hostname: str = "box", environ: Any = None, **flags: Any) -> NodeConfig:
-    return resolve(load(flags), stored_id=stored_id, hostname=hostname, fresh_id="box-abc123", environ=environ)
+    return resolve_node_config(
+        load_node_settings(flags), stored_id=stored_id, hostname=hostname, fresh_id="box-abc123", environ=environ
+    )
 
 
 def test_a_node_whose_id_is_listed_is_a_voter_and_takes_its_ports_from_the_list() -> None:
@@ -83,8 +90,10 @@ def test_the_stored_identity_is_kept() -> None:
 )
 def test_a_voter_finds_itself_under_every_spelling_of_its_address(listed: str, flags: dict[str, Any]) -> None:
     hostname = flags.pop("hostname", "box")
-    given = load({"cluster": listed, **flags})
-    config = resolve(given, stored_id=None, hostname=hostname, fresh_id="f", interfaces=["127.0.0.1", "10.0.0.7"])
+    given = load_node_settings({"cluster": listed, **flags})
+    config = resolve_node_config(
+        given, stored_id=None, hostname=hostname, fresh_id="f", interfaces=["127.0.0.1", "10.0.0.7"]
+    )
     assert (config.role, config.port, config.node_id) == (
         Role.VOTER,
         9001,
@@ -94,8 +103,10 @@ def test_a_voter_finds_itself_under_every_spelling_of_its_address(listed: str, f
 
 def test_a_node_beside_a_voter_of_its_machine_is_a_follower() -> None:
     def decided(**flags: Any) -> NodeConfig:
-        given = load({"cluster": "10.0.0.7:9001", **flags})
-        return resolve(given, stored_id=None, hostname="box", fresh_id="f", interfaces=["127.0.0.1", "10.0.0.7"])
+        given = load_node_settings({"cluster": "10.0.0.7:9001", **flags})
+        return resolve_node_config(
+            given, stored_id=None, hostname="box", fresh_id="f", interfaces=["127.0.0.1", "10.0.0.7"]
+        )
 
     assert decided(port=9031).role is Role.FOLLOWER
     assert decided(port=9001, role="follower").role is Role.FOLLOWER
@@ -111,10 +122,10 @@ def test_token_and_tls_suffice_to_listen_on_the_network() -> None:
     voter = decide(cluster=REMOTE, node_id="a", bind="0.0.0.0", auth_token="t", **TLS)
     assert (voter.url, voter.exposure, voter.warnings) == ("https://10.0.0.1:8770", "", ())
     assert {m.url[:8] for m in voter.voters} == {"https://"}
-    joining = load({"cluster": REMOTE, "bind": "10.0.0.9", **TLS, "join_token": "j"})
-    joined = load({"cluster": REMOTE, "bind": "10.0.0.9", **TLS})
+    joining = load_node_settings({"cluster": REMOTE, "bind": "10.0.0.9", **TLS, "join_token": "j"})
+    joined = load_node_settings({"cluster": REMOTE, "bind": "10.0.0.9", **TLS})
     for settings, has_own in ((joining, False), (joined, True)):
-        config = resolve(settings, stored_id=None, hostname="box", fresh_id="box-abc123", joined=has_own)
+        config = resolve_node_config(settings, stored_id=None, hostname="box", fresh_id="box-abc123", joined=has_own)
         assert (config.url, config.exposure) == ("https://10.0.0.9:8770", "")
 
 
@@ -137,11 +148,11 @@ def test_a_secret_that_others_on_the_machine_can_read_is_complained_of(tmp_path:
     token.write_text("t" * 16)
     token.chmod(0o640)
     flags = {"cluster": THREE, "node_id": "n1", "data_dir": tmp_path / "data", "auth_token_file": token}
-    (said,) = node_config(flags).complaints
+    (said,) = load_node_config(flags).complaints
     assert f"chmod 600 {token}" in said
-    assert said in node_config(flags).warnings
+    assert said in load_node_config(flags).warnings
     token.chmod(0o600)
-    assert node_config(flags).complaints == ()
+    assert load_node_config(flags).complaints == ()
 
 
 #: flags, and the values and options that the error must name
@@ -240,7 +251,7 @@ WRONG_VALUES: list[tuple[dict[str, Any], str]] = [
 @pytest.mark.parametrize(("flags", "expected"), WRONG_VALUES)
 def test_a_wrong_value_is_named_with_its_setting(flags: dict[str, Any], expected: str) -> None:
     with raises_with(SettingsError, expected):
-        load(flags)
+        load_node_settings(flags)
 
 
 def test_flags_win_over_the_environment_and_the_environment_over_the_file(
@@ -251,7 +262,7 @@ def test_flags_win_over_the_environment_and_the_environment_over_the_file(
     monkeypatch.setenv("RINGRIFT_P2P_PORT", "2")
     monkeypatch.setenv("RINGRIFT_LOG_LEVEL", "debug")
     monkeypatch.setenv("RINGRIFT_CONFIG", str(file))
-    settings = load({"port": 3, "bind": None})
+    settings = load_node_settings({"port": 3, "bind": None})
     assert (settings.port, settings.log_level, settings.bind, settings.cluster) == (3, "DEBUG", "127.0.0.9", ("f:1",))
 
 
@@ -274,13 +285,13 @@ def test_the_variables_that_operators_know_still_work(
     name: str, value: str, field: str, expected: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(name, value)
-    assert getattr(load({}), field) == expected
+    assert getattr(load_node_settings({}), field) == expected
 
 
 def test_variables_of_other_programs_are_no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"PORT": "8080", "ROLE": "worker", "LABELS": "x", "node_id": "n9"}.items():
         monkeypatch.setenv(name, value)
-    settings = load({})
+    settings = load_node_settings({})
     assert (settings.port, settings.role, settings.labels, settings.node_id) == (None, Role.AUTO, (), None)
 
 
@@ -301,7 +312,7 @@ def test_a_variable_that_must_not_exist_any_more_is_one_warning_each() -> None:
 def test_no_variable_that_is_read_is_said_to_be_ignored() -> None:
     read = {str(name) for field in Settings.model_fields.values() for name in field.validation_alias.choices}  # type: ignore[union-attr]
     assert "RINGRIFT_P2P_PORT" in read
-    assert ignored_variables(dict.fromkeys(read, "1")) == []
+    assert ignored_variable_warnings(dict.fromkeys(read, "1")) == []
 
 
 def test_an_even_number_of_voters_is_warned_about() -> None:
@@ -313,29 +324,29 @@ def test_an_even_number_of_voters_is_warned_about() -> None:
 def test_the_identity_is_made_once_and_kept_in_the_data_directory(tmp_path: Path) -> None:
     flags = {"cluster": THREE, "port": 9031, "data_dir": tmp_path / "d"}
     (tmp_path / "d").mkdir()
-    first = node_config(flags)
-    store_id(tmp_path / "d", first.node_id)
-    assert node_config(flags).node_id == first.node_id
-    store_id(tmp_path / "d", "another")
+    first = load_node_config(flags)
+    store_node_id(tmp_path / "d", first.node_id)
+    assert load_node_config(flags).node_id == first.node_id
+    store_node_id(tmp_path / "d", "another")
     assert (tmp_path / "d" / "node-id").read_text().strip() == first.node_id
     with raises_with(SettingsError, first.node_id, "other"):
-        node_config({**flags, "node_id": "other"})
+        load_node_config({**flags, "node_id": "other"})
 
 
 def test_a_secret_comes_from_its_file_and_is_never_shown(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("hush-hush-hush-hush\n")
     flags = {"cluster": THREE, "node_id": "n1", "data_dir": tmp_path, "cluster_secret_file": secret}
-    config = node_config(flags)
+    config = load_node_config(flags)
     assert config.cluster_secret is not None
     assert config.cluster_secret.get_secret_value() == "hush-hush-hush-hush"
     assert "hush-hush" not in repr(config)
     secret.write_text("")
     with raises_with(SettingsError, secret):
-        node_config(flags)
+        load_node_config(flags)
     secret.write_text("hush-hush\n")
     with raises_with(SettingsError, secret, 9):
-        node_config(flags)
+        load_node_config(flags)
 
 
 SEEN = "abcdefghijklmnop0123456789"
@@ -352,11 +363,11 @@ def test_a_secret_is_the_same_from_a_variable_a_file_and_the_settings_file(
     plain.write_text(given, encoding="utf-8", newline="")
     fields = ("auth_token", "join_token", "cluster_secret")
     toml.write_text("".join(f"{name} = {json.dumps(given)}\n" for name in fields), encoding="utf-8")
-    from_file = load({}, toml)
+    from_file = load_node_settings({}, toml)
     for name in fields:
         prefix = "RINGRIFT_CLUSTER" if name == "auth_token" else "RINGRIFT"
         monkeypatch.setenv(f"{prefix}_{name.upper()}", given)
-    from_environment = load({})
+    from_environment = load_node_settings({})
     for name in fields:
         for settings in (from_file, from_environment):
             assert getattr(settings, name).get_secret_value() == SEEN
@@ -369,7 +380,7 @@ def test_a_token_that_no_request_can_carry_is_refused_and_not_shown(name: str, i
     toml, file = tmp_path / "node.toml", tmp_path / "token"
     toml.write_text(f"{name} = {json.dumps(SEEN + inside + SEEN)}", encoding="utf-8")
     file.write_text(SEEN + inside + SEEN, encoding="utf-8", newline="")
-    for attempt in (lambda: load({}, toml), lambda: read_secret(file, f"{name}_file")):
+    for attempt in (lambda: load_node_settings({}, toml), lambda: read_secret(file, f"{name}_file")):
         with pytest.raises(SettingsError) as caught:
             attempt()
         assert name in str(caught.value)
@@ -379,14 +390,14 @@ def test_a_token_that_no_request_can_carry_is_refused_and_not_shown(name: str, i
 def test_a_token_in_another_encoding_is_refused_and_not_cut(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(os.environb, b"RINGRIFT_CLUSTER_AUTH_TOKEN", "geheimes wörtlé".encode("latin-1"))
     with pytest.raises(SettingsError, match=r"(?i)auth_token") as caught:
-        load({})
+        load_node_settings({})
     assert "geheim" not in str(caught.value)
 
 
 def test_a_token_of_blanks_alone_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", " \r\n")
     with pytest.raises(SettingsError, match=r"(?i)auth_token"):
-        load({})
+        load_node_settings({})
 
 
 @pytest.mark.parametrize(
@@ -399,7 +410,7 @@ def test_a_token_of_blanks_alone_is_refused(monkeypatch: pytest.MonkeyPatch) -> 
     ],
 )
 def test_node_with_a_token_ignores_the_user_token_in_the_environment(given, joined):
-    settings = load({**given, "tls_ca": "own.crt"})
+    settings = load_node_settings({**given, "tls_ca": "own.crt"})
     for name in ("RINGRIFT_AUTH_TOKEN", "RINGRIFT_AUTH_TOKEN_FILE"):
         found = resolve_shell_fallbacks(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
         assert (found.taken, found.token) == ({}, "")
@@ -415,7 +426,7 @@ def test_a_voter_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_
     (tmp_path / "token").chmod(0o600)
     monkeypatch.setenv("RINGRIFT_AUTH_TOKEN_FILE", str(tmp_path / "token"))
     flags = {"cluster": THREE, "node_id": "n1", "data_dir": tmp_path / "d"}
-    voter = node_config(flags)
+    voter = load_node_config(flags)
     assert voter.auth_token is not None
     assert (voter.auth_token.get_secret_value(), voter.shell_variable) == (SEEN, "RINGRIFT_AUTH_TOKEN_FILE")
     assert "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE" in voter.warnings[-1]
@@ -423,10 +434,10 @@ def test_a_voter_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_
     # The node joined as a follower and became a voter when it was given the root token.
     (tmp_path / "d" / "raft").mkdir(parents=True)
     (tmp_path / "d" / "node-token").write_text(SEEN[::-1])
-    assert node_config(flags).auth_token == voter.auth_token
+    assert load_node_config(flags).auth_token == voter.auth_token
     # The variable intended for nodes takes precedence.
     monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", SEEN * 2)
-    other = node_config(flags)
+    other = load_node_config(flags)
     assert other.auth_token is not None
     assert (other.auth_token.get_secret_value(), other.shell_variable) == (SEEN * 2, "")
 
@@ -439,7 +450,7 @@ def test_a_secret_and_its_file_are_one_setting_of_which_the_strongest_source_dec
     toml.write_text(f'{secret} = "{SEEN}"')
 
     def both(flags: dict[str, Any]) -> tuple[Any, Any]:
-        found = load(flags, toml)
+        found = load_node_settings(flags, toml)
         return getattr(found, secret), getattr(found, f"{secret}_file")
 
     assert both({})[1] is None
@@ -454,7 +465,7 @@ def test_a_join_token_that_somebody_made_up_is_told_who_makes_them(tmp_path: Pat
     file = tmp_path / "join"
     file.write_text("let-me-in")
     with pytest.raises(SettingsError, match="ringrift-node token add NAME --scope join"):
-        node_config({"cluster": THREE, "port": 9031, "data_dir": tmp_path, "join_token_file": file})
+        load_node_config({"cluster": THREE, "port": 9031, "data_dir": tmp_path, "join_token_file": file})
 
 
 def test_relative_data_directory_is_resolved_to_an_absolute_path(
@@ -463,9 +474,9 @@ def test_relative_data_directory_is_resolved_to_an_absolute_path(
     monkeypatch.chdir(tmp_path)
     toml = tmp_path / "node.toml"
     toml.write_text('data_dir = "data"')
-    by_flag, by_file = load({"data_dir": Path("data")}), load({}, Path("node.toml"))
+    by_flag, by_file = load_node_settings({"data_dir": Path("data")}), load_node_settings({}, Path("node.toml"))
     monkeypatch.setenv("RINGRIFT_DATA_DIR", "data")
-    assert {by_flag.data_dir, by_file.data_dir, load({}).data_dir} == {tmp_path / "data"}
+    assert {by_flag.data_dir, by_file.data_dir, load_node_settings({}).data_dir} == {tmp_path / "data"}
 
 
 def test_missing_home_directory_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -473,16 +484,16 @@ def test_missing_home_directory_is_reported(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr("pwd.getpwuid", dict[int, str]().__getitem__)
     for flags, setting in (({}, "data_dir"), ({"data_dir": "/x", "auth_token_file": "~/token"}, "auth_token_file")):
         with raises_with(SettingsError, setting):
-            load(flags)
+            load_node_settings(flags)
     with raises_with(SettingsError, "~/node.toml"):
-        load({"data_dir": "/x"}, Path("~/node.toml"))
-    assert load({"data_dir": "/x"}).data_dir == Path("/x")
+        load_node_settings({"data_dir": "/x"}, Path("~/node.toml"))
+    assert load_node_settings({"data_dir": "/x"}).data_dir == Path("/x")
 
 
 def test_a_settings_file_may_begin_with_a_byte_order_mark(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text("port = 1\n", encoding="utf-8-sig")
-    assert load({}, file).port == 1
+    assert load_node_settings({}, file).port == 1
 
 
 @pytest.mark.parametrize(
@@ -496,7 +507,7 @@ def test_a_settings_file_may_begin_with_a_byte_order_mark(tmp_path: Path) -> Non
     ],
 )
 def test_voters_are_listed_with_any_blanks_and_separators(voters: object) -> None:
-    assert load({"cluster": voters}).cluster == ("a=10.0.0.1:1", "b=10.0.0.2:1")
+    assert load_node_settings({"cluster": voters}).cluster == ("a=10.0.0.1:1", "b=10.0.0.2:1")
 
 
 @pytest.mark.parametrize(
@@ -508,7 +519,7 @@ def test_a_bad_settings_file_is_named(tmp_path: Path, content: str | None, expec
     if content is not None:
         file.write_text(content)
     with pytest.raises(SettingsError, match=expected) as caught:
-        load({}, file)
+        load_node_settings({}, file)
     assert str(file) in str(caught.value)
 
 
@@ -519,8 +530,8 @@ def test_the_documented_example_names_every_setting_with_its_default(tmp_path: P
     commented = set(re.findall(r"^# (\w+) = ", text, flags=re.MULTILINE))
     assert set(given) | commented == set(Settings.model_fields)
     assert not set(given) & commented
-    defaults = load({})
-    loaded = load({}, path)
+    defaults = load_node_settings({})
+    loaded = load_node_settings({}, path)
     for key in set(given) - {"cluster"}:
         assert getattr(loaded, key) == getattr(defaults, key), key
     for key in commented:
@@ -528,7 +539,7 @@ def test_the_documented_example_names_every_setting_with_its_default(tmp_path: P
     bare = re.sub(r"^# (\w+ = )", r"\1", text, flags=re.MULTILINE)
     file = tmp_path / "all.toml"
     file.write_text(bare)
-    assert load({}, file).port == 8770
+    assert load_node_settings({}, file).port == 8770
 
 
 def test_the_parent_whose_end_a_node_follows_is_named_by_its_pid() -> None:

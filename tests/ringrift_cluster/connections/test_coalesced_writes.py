@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.connections.limits import FLUSH_THRESHOLD_BYTES, CoalescedWrites
+from ringrift_cluster.connections.limits import FLUSH_THRESHOLD_BYTES, WriteCoalescingTransport
 
 
 class Wire:
@@ -35,9 +35,9 @@ class Wire:
         return False
 
 
-def joined() -> tuple[CoalescedWrites, Wire]:
+def joined() -> tuple[WriteCoalescingTransport, Wire]:
     wire = Wire()
-    return CoalescedWrites(wire, asyncio.get_running_loop()), wire  # type: ignore[arg-type]
+    return WriteCoalescingTransport(wire, asyncio.get_running_loop()), wire  # type: ignore[arg-type]
 
 
 async def test_a_head_and_its_body_are_one_write() -> None:

@@ -15,9 +15,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.server import http_server
-from ringrift_cluster.connections.cross_site import Names, accepted_host_names, why_refused
-from ringrift_cluster.connections.limits import Connections
+from ringrift_cluster.api.server import create_http_server
+from ringrift_cluster.connections.cross_site import NodeHostNames, accepted_host_names, request_rejection_reason
+from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.types import VoterInfo
@@ -30,9 +30,9 @@ NAMES = accepted_host_names(
 OPENED = "sec-fetch-mode: navigate"
 
 
-def judge(*lines: str, method: str = "GET", names: Names = NAMES) -> str:
+def judge(*lines: str, method: str = "GET", names: NodeHostNames = NAMES) -> str:
     pairs = [line.split(": ", 1) for line in lines]
-    return why_refused(method.encode(), [(name.encode(), value.encode()) for name, value in pairs], names)
+    return request_rejection_reason(method.encode(), [(name.encode(), value.encode()) for name, value in pairs], names)
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_a_request_is_answered_only_when_each_of_its_headers_allows_it(said: Any
 async def port_of(services: Services) -> AsyncIterator[httpx.AsyncClient]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        server = http_server(services, Connections(), None)
+        server = create_http_server(services, ConnectionTracker(), None)
         serving = asyncio.create_task(server.serve(sockets=[listener]))
         try:
             async with httpx.AsyncClient(base_url=url, timeout=10, trust_env=False) as client:

@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.connections import limits as module
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections, fit_to_open_file_limit
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_to_open_file_limit
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
 
@@ -74,7 +74,7 @@ class Port:
     opened: list[Raw] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.connections = Connections(self.limits, lambda: self.now)
+        self.connections = ConnectionTracker(self.limits, lambda: self.now)
 
     def advance(self, seconds: float) -> None:
         self.now += seconds

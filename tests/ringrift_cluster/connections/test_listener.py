@@ -14,30 +14,30 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.server import http_server
+from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.connections import listener as door
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker
 from ringrift_cluster.connections.listener import ACCEPT_BATCH_SIZE
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.support.pki import Authority
 
 
 @pytest.fixture
-def tls(tmp_path: Path) -> Tls:
-    return Tls(Authority(tmp_path / "pki").issue("a"))
+def tls(tmp_path: Path) -> NodeTlsContexts:
+    return NodeTlsContexts(Authority(tmp_path / "pki").issue("a"))
 
 
 @asynccontextmanager
 async def serving(
     services: Services,
-    tls: Tls | None,
+    tls: NodeTlsContexts | None,
     *,
     clear_too: bool = False,
     given: socket.socket | None = None,
     limits: ConnectionLimits = ConnectionLimits(),
-) -> AsyncIterator[tuple[int, Connections]]:
-    connections = Connections(limits)
-    server = http_server(services, connections, tls.http_server if tls else None, clear_too=clear_too)
+) -> AsyncIterator[tuple[int, ConnectionTracker]]:
+    connections = ConnectionTracker(limits)
+    server = create_http_server(services, connections, tls.http_server if tls else None, clear_too=clear_too)
     listener = given or socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     running = asyncio.create_task(server.serve(sockets=[listener]))
@@ -61,13 +61,13 @@ async def time_out_handshake(port: int, monkeypatch: pytest.MonkeyPatch) -> None
         writer.close()
 
 
-async def status_of(port: int, tls: Tls | None) -> int:
+async def status_of(port: int, tls: NodeTlsContexts | None) -> int:
     async with httpx.AsyncClient(verify=tls.http_client if tls else True, timeout=10) as client:
         return (await client.get(f"{'https' if tls else 'http'}://127.0.0.1:{port}/health")).status_code
 
 
 async def test_client_without_tls_handshake_is_disconnected_and_counted(
-    services: Services, tls: Tls, monkeypatch: pytest.MonkeyPatch
+    services: Services, tls: NodeTlsContexts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serving(services, tls) as (port, connections):
         await time_out_handshake(port, monkeypatch)
@@ -80,7 +80,7 @@ async def test_client_without_tls_handshake_is_disconnected_and_counted(
         assert not connections.refusals["unread"]
 
 
-async def test_who_speaks_plain_http_is_told_that_the_port_speaks_tls(services: Services, tls: Tls) -> None:
+async def test_who_speaks_plain_http_is_told_that_the_port_speaks_tls(services: Services, tls: NodeTlsContexts) -> None:
     async with serving(services, tls) as (port, connections), httpx.AsyncClient() as client:
         answer = await client.post(f"http://127.0.0.1:{port}/work/add", content=b"x" * 300_000)
         assert answer.status_code == 400
@@ -89,7 +89,7 @@ async def test_who_speaks_plain_http_is_told_that_the_port_speaks_tls(services: 
         assert not connections.open
 
 
-async def test_stalled_handshakes_do_not_block_other_clients(services: Services, tls: Tls) -> None:
+async def test_stalled_handshakes_do_not_block_other_clients(services: Services, tls: NodeTlsContexts) -> None:
     async with serving(services, tls, limits=ConnectionLimits(handshakes=8)) as (port, connections):
         crowd = [await silent(port) for _ in range(50)]
         assert await status_of(port, tls) == 200
@@ -99,7 +99,7 @@ async def test_stalled_handshakes_do_not_block_other_clients(services: Services,
             writer.transport.abort()
 
 
-async def test_node_stops_despite_pending_connections(services: Services, tls: Tls) -> None:
+async def test_node_stops_despite_pending_connections(services: Services, tls: NodeTlsContexts) -> None:
     async with serving(services, tls) as (port, _):
         mute = await silent(port)
         assert await status_of(port, tls) == 200
@@ -109,7 +109,7 @@ async def test_node_stops_despite_pending_connections(services: Services, tls: T
 
 
 async def test_while_a_cluster_moves_to_tls_both_are_served(
-    services: Services, tls: Tls, monkeypatch: pytest.MonkeyPatch
+    services: Services, tls: NodeTlsContexts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serving(services, tls, clear_too=True) as (port, connections):
         assert await status_of(port, tls) == 200
@@ -119,7 +119,7 @@ async def test_while_a_cluster_moves_to_tls_both_are_served(
         assert connections.refusals == {"tls": 1}
 
 
-async def test_node_keeps_its_socket_across_a_role_change(services: Services, tls: Tls) -> None:
+async def test_node_keeps_its_socket_across_a_role_change(services: Services, tls: NodeTlsContexts) -> None:
     with socket.create_server(("127.0.0.1", 0)) as kept:
         for _ in range(3):
             async with serving(services, tls, given=kept.dup()) as (port, connections):

@@ -7,8 +7,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import expire_artifacts, expired
-from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts, expired_artifacts
+from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
@@ -92,8 +92,8 @@ class History(Fleet):
         files.update(p[:64] for row in state.plans.values() if row.status == "running" for p in row.spec.players)
         for key, config in state.configs().items():
             totals = totals_with_shared_games(state, key)
-            window = window_games(config.training, totals.games_behind if totals else 0)
-            files.update(row.digest for row in work_window.window(state, key, window, there=True))
+            window = window_size_in_games(config.training, totals.champion_game_count if totals else 0)
+            files.update(row.digest for row in work_window.select_training_window(state, key, window, there=True))
         return files
 
     def expire(self) -> None:
@@ -144,7 +144,7 @@ def test_an_import_never_makes_a_played_file_expire(seed: int) -> None:
     state = history.state
 
     def expired_played() -> set[str]:
-        rows = (state.artifacts[digest] for digest, _ in expired(state))
+        rows = (state.artifacts[digest] for digest, _ in expired_artifacts(state))
         return {row.digest for row in rows if row.kind == "games" and row.job}
 
     for number in range(30):

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from ringrift_cluster.controllers import manager
-from ringrift_cluster.controllers.manager import Controllers
+from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import Command
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.work import AddWork
@@ -27,7 +27,7 @@ def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
 
 
-async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Controllers, list[Sequence[bytes]]]:
+async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, ControllerManager, list[Sequence[bytes]]]:
     """Run one iteration of a controller that returns `commands`, and capture the resulting proposals."""
     replica = MemoryReplica()
     seen: list[Sequence[bytes]] = []
@@ -43,7 +43,7 @@ async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Control
         return [] if seen else list(commands)
 
     async with httpx.AsyncClient() as http:
-        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (policy, 5.0)})
+        controllers = ControllerManager(cast(Any, replica), http=http, policies={"test": (policy, 5.0)})
         task = asyncio.create_task(controllers.run())
         while not controllers.reports["test"].rounds:
             await asyncio.sleep(0)
@@ -72,7 +72,9 @@ async def test_a_rejected_command_is_not_proposed_again_after_every_entry() -> N
     wanted = AddWork("w1", "selfplay", template="nobody-set-it")
 
     async with httpx.AsyncClient() as http:
-        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (lambda state: [wanted], 60.0)})
+        controllers = ControllerManager(
+            cast(Any, replica), http=http, policies={"test": (lambda state: [wanted], 60.0)}
+        )
         task = asyncio.create_task(controllers.run())
         while not controllers.reports["test"].rounds:
             await asyncio.sleep(0)
@@ -92,7 +94,7 @@ async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
 
     async with httpx.AsyncClient() as http:
         policies = {name: (adding(name), 0.01) for name in ("test", "holds")}
-        controllers = Controllers(cast(Any, replica), http=http, policies=policies)
+        controllers = ControllerManager(cast(Any, replica), http=http, policies=policies)
         task = asyncio.create_task(controllers.run())
         async with asyncio.timeout(30):
             while min(controllers.reports[name].rounds for name in policies) < 3:
@@ -114,7 +116,7 @@ async def test_a_controller_with_a_backlog_runs_again_without_waiting() -> None:
         return list(found)
 
     async with httpx.AsyncClient() as http:
-        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (policy, 600.0)})
+        controllers = ControllerManager(cast(Any, replica), http=http, policies={"test": (policy, 600.0)})
         task = asyncio.create_task(controllers.run())
         async with asyncio.timeout(30):
             while len(replica.machine.state.work) < 3 * manager.BATCH + 5:

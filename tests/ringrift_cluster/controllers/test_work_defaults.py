@@ -6,10 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from ringrift_cluster.api.admission.work import ItemNotes, template_error
+from ringrift_cluster.api.admission.work import ItemWarningBuilder, template_error
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
-from ringrift_cluster.controllers.work_defaults import complete, external_worker_note, missing_arguments, stage_problem
+from ringrift_cluster.controllers.work_defaults import (
+    apply_work_defaults,
+    external_worker_note,
+    missing_arguments,
+    stage_problem,
+)
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs
@@ -35,12 +40,12 @@ def adopted(request, tmp_path_factory):
     for name in ("scripts/run_self_play_soak.py", "scripts/evaluate_ai_models.py", "app/training/train.py"):
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         (checkout / name).touch()
-    found = manifest.find(checkout, "python", request.param)
+    found = manifest.load_project(checkout, "python", request.param)
     made = Fleet()
     for path in sorted(manifest.TEMPLATES.glob("*.json")):
-        setting = manifest.placed(manifest.builtin_template(path.stem), checkout, "python")
+        setting = manifest.template_for_checkout(manifest.builtin_template(path.stem), checkout, "python")
         made.apply(ChangeSetting(f"template/{path.stem}", settings_codec.encode(setting)))
-    made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(manifest.game_config(found, CONFIG))))
+    made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(manifest.build_game_config(found, CONFIG))))
     return made, request.param
 
 
@@ -51,7 +56,7 @@ def wait(fleet, minutes):
 
 def queued(fleet, work_type="selfplay", template="", config=CONFIG, **more):
     """Return the command that queues the work item, and the reason for its rejection, if any."""
-    item = complete(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
+    item = apply_work_defaults(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
     return item, template_error(fleet.state, item)
 
 
@@ -77,7 +82,7 @@ def test_an_item_with_the_template_of_a_stage_has_its_needs_and_its_own_come_fir
 def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(fleet, work_type):
     item, problem = queued(fleet, work_type)
     assert (item.template, problem) == ("", "")
-    said = ItemNotes(fleet.state, [item]).on(item)
+    said = ItemWarningBuilder(fleet.state, [item]).on(item)
     assert external_worker_note(fleet.state, item) in said
     stage = fleet.state.config(CONFIG).stages.get(work_type)
     if stage is not None:
@@ -90,7 +95,7 @@ def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(
 def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
     def said(work_type):
         item, _ = queued(fleet, work_type, config="")
-        return ItemNotes(fleet.state, [item]).on(item)
+        return ItemWarningBuilder(fleet.state, [item]).on(item)
 
     first = next(iter(fleet.state.configs()))
     assert first in said("selfplay")
@@ -109,7 +114,7 @@ def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(t
     fleet = Fleet()
     fleet.decide()
     new = AddWork("sp-1", "selfplay", CONFIG, template=template, params={"games": "5"})
-    item = complete(fleet.state, new)
+    item = apply_work_defaults(fleet.state, new)
     assert (item.template, item.depends_on, template_error(fleet.state, item)) == (
         "selfplay",
         (f"initial-{CONFIG}-0",),
@@ -117,7 +122,7 @@ def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(t
     )
     fleet.apply(item)
     for _ in range(3):
-        (answer,) = fleet.apply(complete(fleet.state, new))
+        (answer,) = fleet.apply(apply_work_defaults(fleet.state, new))
         assert answer.value["repeat"]
         fleet.turn()
     (model,) = fleet.state.work["sp-1"].spec.inputs
@@ -160,9 +165,9 @@ def test_a_worker_on_a_long_item_still_counts_as_active():
 def test_resubmitting_an_item_is_idempotent_after_config_changes():
     fleet = Fleet(profile=Profile.FLEET)
     new = AddWork("sp-1", "selfplay", config=CONFIG, params={"games": "5"})
-    fleet.apply(complete(fleet.state, new))
+    fleet.apply(apply_work_defaults(fleet.state, new))
     fleet.apply(ClaimWork("c-1", "worker-1", work_types=("other", "selfplay"), configs=("hex8_2p", CONFIG)))
-    (answer,) = fleet.apply(complete(fleet.state, new))
+    (answer,) = fleet.apply(apply_work_defaults(fleet.state, new))
     assert answer.value["repeat"]
 
 
@@ -170,9 +175,9 @@ def test_resubmitting_an_item_is_idempotent_after_config_changes():
 def test_an_item_with_other_parameters_is_another_item(config):
     fleet = Fleet(profile=Profile.FLEET)
     new = AddWork("sp-1", "selfplay", config=config, params={"games": "5"})
-    fleet.apply(complete(fleet.state, new))
+    fleet.apply(apply_work_defaults(fleet.state, new))
     for params in ({"games": "6"}, {"games": "5", "seed": "1"}, *([] if config else [{}])):
-        (answer,) = fleet.apply(complete(fleet.state, replace(new, params=params)))
+        (answer,) = fleet.apply(apply_work_defaults(fleet.state, replace(new, params=params)))
         assert answer.code == "conflict"
 
 
@@ -182,9 +187,9 @@ def test_every_engine_leads_to_a_program_that_plays_it_with_model_and_gpu(adopte
     item, problem = queued(fleet, params={"engine_mode": engine}, inputs=(Input("model", "a" * 64),))
     assert problem == ""
     program = engine_modes.find_program(fleet.state.template(item.template).argv)
-    assert program.word(engine) is not None
+    assert program.engine_name_in_program(engine) is not None
     searches = engine not in ("random", "heuristic", "maxn", "brs")
-    assert fleet.state.needs_of(item).gpus == (1 if gpus and searches else 0)
+    assert fleet.state.resource_needs(item).gpus == (1 if gpus and searches else 0)
 
 
 @pytest.mark.parametrize(

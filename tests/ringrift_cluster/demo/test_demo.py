@@ -18,15 +18,15 @@ from rich.console import Console
 
 from executors.machine.cgroups import usable_cores
 from ringrift_cluster.demo import DemoOptions, main
-from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, prepare
-from ringrift_cluster.demo.session import _Session
+from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
+from ringrift_cluster.demo.session import _DemoSession
 from ringrift_cluster.demo.view import (
     GameRate,
     Json,
     Snapshot,
-    chart,
+    format_run_summary,
+    plot_rating_chart,
     render_screen,
-    summary,
     untrained_and_champion_ratings,
 )
 from tests.support.cluster import eventually, free_block
@@ -78,15 +78,15 @@ def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> Snapshot:
 
 def test_a_second_start_in_the_same_directory_keeps_the_ports(tmp_path: Path) -> None:
     folder = tmp_path / "demo"
-    first = prepare(folder, plan(), fresh=False)
-    again = prepare(folder, DemoPlan(first.base_port + 1000, 5, 0), fresh=False)
+    first = load_or_create_plan(folder, plan(), fresh=False)
+    again = load_or_create_plan(folder, DemoPlan(first.base_port + 1000, 5, 0), fresh=False)
     assert again == first
 
 
 def test_taken_ports_move_a_new_cluster_to_the_next_block(tmp_path: Path) -> None:
     wanted = plan()
     with socket.create_server(("127.0.0.1", wanted.base_port)):
-        made = prepare(tmp_path / "demo", wanted, fresh=False)
+        made = load_or_create_plan(tmp_path / "demo", wanted, fresh=False)
     # Other programs may be using ports in the next block.
     blocks, beside = divmod(made.base_port - wanted.base_port, 100)
     assert blocks >= 1
@@ -185,8 +185,8 @@ def test_a_demo_that_differs_from_its_flags_says_so(
             return 0
 
     monkeypatch.setattr("importlib.util.find_spec", lambda name: object())
-    monkeypatch.setattr("ringrift_cluster.demo.session._Session", Ended)
-    monkeypatch.setattr("ringrift_cluster.demo.session.prepare", lambda *_: made)
+    monkeypatch.setattr("ringrift_cluster.demo.session._DemoSession", Ended)
+    monkeypatch.setattr("ringrift_cluster.demo.session.load_or_create_plan", lambda *_: made)
     options = DemoOptions(data_dir=tmp_path / "demo", voters=1, followers=0, base_port=wanted.base_port)
     assert main(options) == 0
     said = capsys.readouterr().out
@@ -201,15 +201,15 @@ def test_fresh_never_empties_a_directory_that_is_not_its_own(tmp_path: Path) -> 
     (folder / "thesis.txt").write_text("years of work")
     for fresh in (True, False):
         with pytest.raises(DemoError):
-            prepare(folder, plan(), fresh=fresh)
+            load_or_create_plan(folder, plan(), fresh=fresh)
     assert (folder / "thesis.txt").exists()
 
 
 def test_fresh_empties_what_an_earlier_start_made(tmp_path: Path) -> None:
     folder = tmp_path / "demo"
-    prepare(folder, plan(), fresh=False)
+    load_or_create_plan(folder, plan(), fresh=False)
     (folder / "voter-1").mkdir()
-    prepare(folder, plan(), fresh=True)
+    load_or_create_plan(folder, plan(), fresh=True)
     assert not (folder / "voter-1").exists()
 
 
@@ -222,7 +222,7 @@ def test_the_rate_never_falls_below_zero_when_a_job_is_lost() -> None:
 
 def test_the_gain_is_from_the_untrained_net_to_the_champion() -> None:
     assert untrained_and_champion_ratings(snapshot()) == {"connect4_2p": (410.0, 900.0)}
-    text = summary(snapshot(5000), 300.0, [120.0, 250.0], ["voter-2 ended with signal 9"])
+    text = format_run_summary(snapshot(5000), 300.0, [120.0, 250.0], ["voter-2 ended with signal 9"])
     assert mentions(text, "900 +490 120 250 1")
 
 
@@ -236,10 +236,10 @@ def test_the_screen_names_leader_jobs_ratings_and_pids() -> None:
 
 def test_the_chart_is_a_picture(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
-    path = chart(snapshot(), tmp_path)
+    path = plot_rating_chart(snapshot(), tmp_path)
     assert path is not None
     assert path.read_bytes().startswith(b"\x89PNG")
-    assert chart(Snapshot(), tmp_path) is None
+    assert plot_rating_chart(Snapshot(), tmp_path) is None
 
 
 async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_level_yet(tmp_path: Path) -> None:
@@ -251,7 +251,7 @@ async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_l
         proposed = {"index": 1, "term": 1, "results": answers.pop(0)}
         return httpx.Response(200, stream=httpx.ByteStream(msgspec.msgpack.encode(proposed)))
 
-    session = _Session(DemoOptions(), NodeProcesses(DemoPlan(50_000, 1, 0), tmp_path, 1), Console())
+    session = _DemoSession(DemoOptions(), NodeProcesses(DemoPlan(50_000, 1, 0), tmp_path, 1), Console())
     session._progress.started_s = asyncio.get_running_loop().time()
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
         await session._bootstrap(http)

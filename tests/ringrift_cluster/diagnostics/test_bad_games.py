@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.diagnostics.pipeline import idle_stage
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
@@ -43,7 +43,7 @@ def stuck(stage: str, error: str) -> Cluster:
 
 
 def named(cluster: Cluster, stage: str) -> list[str]:
-    text = idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], stage)
+    text = explain_idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], stage)
     return [name for name in FILES if digest_of(name)[:12] in text.partition("games remove")[2].partition("`")[0]]
 
 

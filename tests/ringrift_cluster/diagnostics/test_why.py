@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics import why as module
-from ringrift_cluster.diagnostics.pipeline import idle_stage
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.jobs import StopJob
@@ -49,11 +49,11 @@ GIB = 1 << 30
 
 
 def why(cluster: Cluster | Fleet, work: str = "w1") -> Why:
-    return Reasons(cluster.state).explain_item(cluster.state.work[work])
+    return SchedulingExplainer(cluster.state).explain_item(cluster.state.work[work])
 
 
 def idle(cluster: Cluster | Fleet, name: str = "a") -> Why:
-    return Reasons(cluster.state).explain_node(cluster.state.peers[name])
+    return SchedulingExplainer(cluster.state).explain_node(cluster.state.peers[name])
 
 
 def reason(cluster: Cluster, work: str = "w1") -> tuple[str, str]:
@@ -85,7 +85,7 @@ def check(state: State) -> None:
     """Check that exactly the items without a reason are placed next, and that a node without a reason gets work."""
     enabled = state.controller("placement").enabled
     commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if enabled else []
-    told = Reasons(state)
+    told = SchedulingExplainer(state)
     for row in state.work.values():
         found = told.explain_item(row)
         assert found.sentence
@@ -299,15 +299,15 @@ def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
 
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster = given()
-    assert Reasons(cluster.state).stalled() is None
+    assert SchedulingExplainer(cluster.state).stalled() is None
     cluster.do(claimable("w1"))
-    found = Reasons(cluster.state).stalled()
+    found = SchedulingExplainer(cluster.state).stalled()
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
     cluster.do(item("w2"), claimed("c1"))
-    assert Reasons(cluster.state).stalled() is None
+    assert SchedulingExplainer(cluster.state).stalled() is None
     for before in ((), (claimable("w0"),)):
-        assert Reasons(placed(node("a"), *before).state).stalled() is None, "one starts in a moment"
+        assert SchedulingExplainer(placed(node("a"), *before).state).stalled() is None, "one starts in a moment"
 
 
 def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -327,7 +327,7 @@ def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
     found = idle(cluster)
     assert [one.code for one in found.reasons] == ["no_work"]
     assert CONFIG in found.sentence
-    assert idle_stage(cluster.state, CONFIG, cluster.state.config(CONFIG), "selfplay") in found.sentence
+    assert explain_idle_stage(cluster.state, CONFIG, cluster.state.config(CONFIG), "selfplay") in found.sentence
 
 
 def test_an_idle_node_says_what_it_lacks() -> None:

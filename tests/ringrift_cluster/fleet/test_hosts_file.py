@@ -5,9 +5,9 @@ import re
 import pytest
 from msgspec import UNSET
 
-from executors.text.files import BadText
+from executors.text.files import InvalidTextError
 from ringrift_cluster.fleet import hosts_file
-from ringrift_cluster.fleet.hosts_file import BadHosts
+from ringrift_cluster.fleet.hosts_file import InvalidHostsFile
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
 from tests.support.messages import mentions, raises_with
 
@@ -34,11 +34,11 @@ hosts:
 """
 
 
-def read(text: str, encoding: str = "utf-8") -> hosts_file.Hosts:
+def read(text: str, encoding: str = "utf-8") -> hosts_file.ParsedHostsFile:
     return hosts_file.read(text.encode(encoding), "hosts.yaml")
 
 
-def host(fields: str) -> hosts_file.Hosts:
+def host(fields: str) -> hosts_file.ParsedHostsFile:
     return read(f"hosts:\n  a: {{{fields}}}\n")
 
 
@@ -71,7 +71,7 @@ def test_tabs_are_blanks_where_the_whole_file_has_them():
     assert read(FILE.replace("  ", "\t").replace(": ", ":\t")) == read(FILE)
     aligned = "hosts:\n  a:\n    ssh_host: \tx \t # ours\n    note:\tbad\tfan\t\n"
     assert read(aligned) == read("hosts:\n  a:\n    ssh_host: x # ours\n    note: bad fan\n")
-    with raises_with(BadHosts, 3):
+    with raises_with(InvalidHostsFile, 3):
         read("hosts:\n  a:\n\tssh_host: x\n")
 
 
@@ -136,7 +136,7 @@ def test_a_value_that_another_program_encrypted_leaves_out_its_host_alone():
     assert list(found.machines) == ["b"]
     assert list(found.unreadable) == ["a", "c"]
     assert mentions(found.unreadable["a"], "7 ssh_user !vault")
-    with pytest.raises(BadHosts, match="ansible-vault view"):
+    with pytest.raises(InvalidHostsFile, match="ansible-vault view"):
         read("$ANSIBLE_VAULT;1.1;AES256\n6162\n")
 
 
@@ -171,13 +171,13 @@ BAD_FILES = [
 
 @pytest.mark.parametrize(("text", "said"), BAD_FILES, ids=lambda text: text[:40])
 def test_invalid_input_is_rejected_with_its_location(text, said):
-    with pytest.raises(BadHosts) as refused:
+    with pytest.raises(InvalidHostsFile) as refused:
         read(text)
     assert mentions(str(refused.value), said)
 
 
 def test_a_file_in_a_code_page_is_refused_rather_than_guessed():
-    with pytest.raises(BadText, match="UTF-8"):
+    with pytest.raises(InvalidTextError, match="UTF-8"):
         read("hosts:\n  a: {note: größe}\n", "cp1252")
 
 
@@ -200,5 +200,5 @@ def test_a_price_is_read_as_people_write_it(written, cents):
 
 @pytest.mark.parametrize("written", ["-1", "cheap", "nan"])
 def test_invalid_price_is_rejected_with_its_line_number(written):
-    with raises_with(BadHosts, "3 price_per_hour", written):
+    with raises_with(InvalidHostsFile, "3 price_per_hour", written):
         read(f"hosts:\n  a:\n    price_per_hour: '{written}'\n")

@@ -157,16 +157,16 @@ def test_only_an_unfinished_interpreter_is_replaced(tmp_path: Path, monkeypatch:
         if len(downloads) == 1:
             raise ServiceFailed("no network")
 
-    monkeypatch.setattr(private_python, "_download", download)
+    monkeypatch.setattr(private_python, "_download_python", download)
     with pytest.raises(ServiceFailed, match="--python"):
-        private_python.provide({}, str(tmp_path), "n")
+        private_python.ensure_python_installed({}, str(tmp_path), "n")
     for _ in range(2):
-        private_python.provide({}, str(tmp_path), "n")
+        private_python.ensure_python_installed({}, str(tmp_path), "n")
     assert downloads == [{private_python.UNFINISHED}] * 2
 
     foreign = tmp_path / "other" / private_python.DIRECTORY / "notes"
     foreign.parent.mkdir(parents=True)
     foreign.touch()
     with raises_with(ServiceFailed, foreign.parent):
-        private_python.provide({}, str(tmp_path), "other")
+        private_python.ensure_python_installed({}, str(tmp_path), "other")
     assert foreign.exists()

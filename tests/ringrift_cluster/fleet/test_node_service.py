@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from ringrift_cluster.fleet import node_service
-from ringrift_cluster.fleet.node_service import Service, ServiceFailed
+from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
 from ringrift_cluster.fleet.on_machine import Installation
 from tests.support.cluster import eventually
 from tests.support.systemd import stand_ins
@@ -45,18 +45,18 @@ def test_a_node_that_would_end_at_the_logout_is_not_installed(machine, tmp_path)
     assert not node.folder.exists(), "nothing is changed"
     assert "loginctl enable-linger 1017" in (folder / "calls").read_text()
     (folder / "may-linger").touch()
-    node.service.check_logout()
+    node.service.ensure_survives_logout()
     assert (folder / "lingering").exists()
 
 
 def test_without_a_systemd_of_the_user_it_depends_on_what_the_logout_ends(machine, tmp_path):
     folder = machine("no-user")
-    service = Service(tmp_path, "n")
+    service = NodeService(tmp_path, "n")
     assert service.kind == "process"
-    service.check_logout()
+    service.ensure_survives_logout()
     (folder / "kills").touch()
     with pytest.raises(ServiceFailed, match=r"\broot\b"):
-        service.check_logout()
+        service.ensure_survives_logout()
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
@@ -68,7 +68,7 @@ def test_systemd_takes_the_unit_of_any_node_in_any_folder(machine, tmp_path, fol
     machine()
     home = tmp_path / folder / name
     home.mkdir(parents=True)
-    service = Service(home, name)
+    service = NodeService(home, name)
     service.install()
     unit = tmp_path / ".config" / "systemd" / "user" / service.unit
     done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True)
@@ -92,7 +92,7 @@ def test_the_reason_of_a_failure_is_known_also_where_the_journal_is_not(machine,
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
     folder = machine("no-user", "lingering")
-    before = Service(tmp_path / "n", "n")
+    before = NodeService(tmp_path / "n", "n")
     before.folder.mkdir()
     before.install()
     (before.folder / "start").write_text('#!/bin/sh\ncd "$(dirname "$0")"; exec sleep 60')
@@ -100,7 +100,7 @@ def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
     kept = eventually(before.pid, "the node to run")
 
     (folder / "no-user").unlink()
-    after = Service(tmp_path / "n", "n")
+    after = NodeService(tmp_path / "n", "n")
     assert (after.kind, after.pid()) == ("user", kept)
     after.install()
     (after.folder / "start").write_text('#!/bin/sh\ncd "$(dirname "$0")"; exec sleep 60')

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.fleet import node_service, on_machine, wheel
-from ringrift_cluster.fleet.on_machine import Installation, Service, ServiceFailed
-from ringrift_cluster.fleet.wheel import NoWheel, Wheel
+from ringrift_cluster.fleet.on_machine import Installation, NodeService, ServiceFailed
+from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable
 from tests.support.libraries import lend_libraries
 from tests.support.messages import mentions, raises_with
 
@@ -25,7 +25,7 @@ wheel_of = cache(wheel.build_from_running_code)
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installation:
     """Return an installation that uses the libraries of the test environment."""
-    monkeypatch.setattr(Service, "_kind", staticmethod(lambda: "process"))
+    monkeypatch.setattr(NodeService, "_kind", staticmethod(lambda: "process"))
     lend_libraries(tmp_path / "n")
     return Installation(str(tmp_path), "n")
 
@@ -138,7 +138,7 @@ def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:
     for number in range(6):
         (releases / str(number)).mkdir(parents=True)
     node.current.symlink_to("releases/0")
-    node._delete_old("5")
+    node._delete_old_releases("5")
     left = {path.name for path in releases.iterdir()}
     assert {"0", "5"} <= left
     assert len(left) <= on_machine.RETAINED_RELEASES + 2
@@ -149,13 +149,13 @@ def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
     given = {"labels": ['a"b', "\x7f\x01", "ü \U0001f600", "\\"], "port": 1, "starts_per_s": 0.5, "insecure": True}
     node.folder.mkdir(exist_ok=True)
     assert node._write_settings({}, {**given, "node_id": "n"})
-    assert node._settings() == {**given, "node_id": "n", "data_dir": str(node.folder / "data")}
+    assert node._read_settings() == {**given, "node_id": "n", "data_dir": str(node.folder / "data")}
     assert node._write_settings({}, {"port": None})
-    assert "port" not in node._settings()
+    assert "port" not in node._read_settings()
     for value, invalid_part in (({"a": 1}, '{"a": 1}'), ([None], "null")):
         with raises_with(ValueError, invalid_part):
             node._write_settings({}, {"labels": value})
-    assert node._settings()["labels"] == given["labels"]
+    assert node._read_settings()["labels"] == given["labels"]
 
 
 def test_json_settings_from_an_earlier_release_are_repaired(tmp_path: Path) -> None:
@@ -182,9 +182,9 @@ def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
     made = wheel_of("1.0")
     path = tmp_path / made.filename
     path.write_bytes(made.data)
-    assert wheel.find(str(path)) == made == wheel.build_from_running_code("1.0")
+    assert wheel.find_or_build_wheel(str(path)) == made == wheel.build_from_running_code("1.0")
     for what in ("other.whl", str(tmp_path / "gone" / made.filename)):
-        with raises_with(NoWheel, what):
-            wheel.find(what)
-    with pytest.raises(NoWheel, match="nonsense"):
+        with raises_with(WheelUnavailable, what):
+            wheel.find_or_build_wheel(what)
+    with pytest.raises(WheelUnavailable, match="nonsense"):
         wheel.build_from_commit("nonsense", tmp_path)

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.fleet import ssh
-from ringrift_cluster.fleet.ssh import Access, MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
 from statemachine.settings import Machine
 from tests.support.messages import raises_with
 from tests.support.sshd import Sshd, latin_1, missing
@@ -42,7 +42,7 @@ async def test_a_new_host_key_is_taken_on_request_and_a_changed_one_never(server
     known = tmp_path / "known_hosts"
     known.write_text("elsewhere " + server.host_key)
     root = str(tmp_path / "nodes")
-    way = Access(root, known_hosts=known)
+    way = SshAccessOptions(root, known_hosts=known)
     with pytest.raises(MachineFailed, match="--accept-new"):
         await Shell.open("n", machine, way)
     assert await ssh.new_host_key(machine, way) == server.host_key
@@ -72,7 +72,7 @@ async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_
             host_key=server.host_key,
             folder=str(tmp_path / "Jörg Ω"),
         )
-        shell = await Shell.open("n", machine, Access())
+        shell = await Shell.open("n", machine, SshAccessOptions())
         with pytest.raises(MachineFailed, match="zip"):
             await shell.ask("prepare", {"x.whl": b""}, wheel="x.whl", release="x", settings={"labels": ["Ω"]})
         await shell.close()
@@ -88,7 +88,7 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
     for text in ("", f"{place} {server.host_key}\n"):
         known.write_text(f"gpu-1 nonsense\n{text}@revoked * {server.host_key}\n")
         for pinned in ("", server.host_key):
-            access = Access(str(tmp_path / "nodes"), known_hosts=known)
+            access = SshAccessOptions(str(tmp_path / "nodes"), known_hosts=known)
             with raises_with(MachineFailed, "revoked", known) as caught:
                 await Shell.open("n", msgspec.structs.replace(machine, host_key=pinned), access)
             assert "--accept-new" not in str(caught.value)
@@ -100,7 +100,9 @@ async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, mon
     )
     monkeypatch.setattr(ssh, "FIRST_PROGRESS_DELAY_S", 0.01)
     told = asyncio.Event()
-    shell = await Shell.open("n", machine, Access(str(tmp_path)), lambda sentence: (told.set(), said.append(sentence)))
+    shell = await Shell.open(
+        "n", machine, SshAccessOptions(str(tmp_path)), lambda sentence: (told.set(), said.append(sentence))
+    )
     said: list[str] = []
     (tmp_path / "n").mkdir()
     (tmp_path / "n" / "node.toml").touch()
@@ -115,7 +117,7 @@ async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, mon
     assert str(tmp_path)[:20] in said[0]
 
 
-def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | None = None) -> Access:
+def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | None = None) -> SshAccessOptions:
     """Return the SSH access settings of a user for whom `ssh gpubox` works."""
     config = tmp_path / "ssh_config"
     config.write_text(
@@ -125,7 +127,7 @@ def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | No
         f"  AddKeysToAgent yes\n{more}",
         encoding="latin-1",
     )
-    return Access(str(tmp_path / "nodes"), known_hosts=tmp_path / "known_hosts", config=config)
+    return SshAccessOptions(str(tmp_path / "nodes"), known_hosts=tmp_path / "known_hosts", config=config)
 
 
 async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openssh: Sshd, tmp_path: Path) -> None:
@@ -152,7 +154,7 @@ async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openss
 )
 async def test_a_configuration_that_cannot_be_read_is_named(config: bytes, said: str, tmp_path: Path) -> None:
     (tmp_path / "ssh_config").write_bytes(config)
-    machine, way = Machine(address="gpubox"), Access(config=tmp_path / "ssh_config")
+    machine, way = Machine(address="gpubox"), SshAccessOptions(config=tmp_path / "ssh_config")
     assert await ssh.new_host_key(machine, way) == ""
     with pytest.raises(MachineFailed, match=said):
         await Shell.open("n", machine, way)

@@ -10,7 +10,7 @@ import pytest
 
 from ringrift_cluster.fleet import update, update_order
 from ringrift_cluster.fleet.ssh import MachineFailed
-from ringrift_cluster.fleet.update import UpdateOutcome, Updater
+from ringrift_cluster.fleet.update import RollingUpdater, UpdateOutcome
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.settings import Machine, Rented
@@ -37,13 +37,13 @@ FLEET = Fleet(
 
 
 def test_followers_go_first_the_leader_last_and_each_that_is_left_out_has_a_reason():
-    found = update_order.plan(FLEET, leader="v1", skip=["f2"])
+    found = update_order.plan_rolling_update(FLEET, leader="v1", skip=["f2"])
     assert (found.followers, found.voters) == (("f1",), ("v2", "v3", "v1"))
     assert set(found.skipped) == {"f2", "mac", "old", "proxy", "lost", "auto", "stranger"}
     assert len(set(found.skipped.values())) == len(found.skipped), "each has a reason of its own"
     for name, value in (("f2", "--skip"), ("mac", "coordinator"), ("old", "retired")):
         assert value in found.skipped[name]
-    only = update_order.plan(FLEET, leader="v1", only=["f1", "old"])
+    only = update_order.plan_rolling_update(FLEET, leader="v1", only=["f1", "old"])
     assert (only.followers, only.voters, set(only.skipped)) == (("f1",), (), {"old"})
     assert update_order.unknown_names(FLEET, ["f1", "f9"]) == ["f9"]
 
@@ -130,10 +130,10 @@ class Connection:
 
 def updated(site: Site, **options: Any) -> dict[str, UpdateOutcome]:
     nodes = {name: name for name in site.running}
-    updater = Updater(NEW, nodes, site, site.connect, ready_s=0.0, **options)
-    order = update_order.plan(FLEET, leader="v1")
-    done = asyncio.run(updater.run(update_order.Rollout(order.followers, order.voters)))
-    assert update.counts(done)
+    updater = RollingUpdater(NEW, nodes, site, site.connect, ready_s=0.0, **options)
+    order = update_order.plan_rolling_update(FLEET, leader="v1")
+    done = asyncio.run(updater.run(update_order.RolloutOrder(order.followers, order.voters)))
+    assert update.count_outcomes(done)
     return {one.name: one.outcome for one in done}
 
 

@@ -17,11 +17,11 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring import trends
 from ringrift_cluster.monitoring.figures import state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
-from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, step_means
+from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, mean_per_interval
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.evaluation.elo import champion_among
+from statemachine.evaluation.elo import find_champion_ranking
 from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
@@ -38,11 +38,11 @@ def store(tmp_path: Path) -> HistoryStore:
 
 
 def test_a_value_counts_until_the_next_one_and_a_long_silence_is_a_gap() -> None:
-    assert step_means([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
-    assert step_means([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
-    assert step_means([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
-    assert step_means([(-5, 1.0)], 0, 10, 5) == [1, None]
-    assert step_means([], 0, 0, 5) == []
+    assert mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
+    assert mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
+    assert mean_per_interval([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
+    assert mean_per_interval([(-5, 1.0)], 0, 10, 5) == [1, None]
+    assert mean_per_interval([], 0, 0, 5) == []
 
 
 def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path) -> None:
@@ -165,12 +165,12 @@ def falling(first: float, step: float, count: int = 18) -> list[float | None]:
 
 
 def kinds(recent: trends.Series, day: trends.Series | None = None) -> list[str]:
-    return [alarm.kind for alarm in trends.warnings(recent, day or {})]
+    return [alarm.kind for alarm in trends.trend_alerts(recent, day or {})]
 
 
 def test_a_disk_that_will_be_full_within_four_hours_is_an_alarm() -> None:
     gib = 2.0**30
-    (alarm,) = trends.warnings({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)}, {})
+    (alarm,) = trends.trend_alerts({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)}, {})
     assert alarm.kind == "disk_filling"
     assert "site/gpu-1" in alarm.sentence
     assert 1.3 in numbers_in(alarm.sentence)
@@ -188,14 +188,14 @@ def test_a_queue_that_only_grows_is_an_alarm() -> None:
 
 def test_a_champion_that_is_rated_lower_than_a_day_ago_is_an_alarm() -> None:
     day = {"elo/hex8_2p": [900.0, 905.0, None, 780.0], "elo_error/hex8_2p": [20.0, 20.0, None, 20.0]}
-    (alarm,) = trends.warnings({}, day)
+    (alarm,) = trends.trend_alerts({}, day)
     assert alarm.kind == "strength_falling"
     assert {780, 125} <= numbers_in(alarm.sentence)
     assert kinds({}, day | {"elo_error/hex8_2p": [60.0] * 4}) == []
 
 
 async def test_what_a_trend_warns_of_is_among_the_alarms(services: Services) -> None:  # noqa: F811
-    services.trends = lambda: trends.warnings({"pending": falling(10, -4)}, {})
+    services.trends = lambda: trends.trend_alerts({"pending": falling(10, -4)}, {})
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
         alarms = (await client.get("/status")).json()["alarms"]
@@ -214,10 +214,10 @@ def test_a_champion_is_rated_as_it_plays_most() -> None:
         row("m@policy-only", 600.0, 400, anchored=True),
         row("m@gumbel-mcts:16", 650.0, 20, anchored=True),
     ]
-    champion = champion_among(ranks)
+    champion = find_champion_ranking(ranks)
     assert champion is not None
     assert champion.participant == "m@policy-only"
-    assert champion_among(ranks[1:2]) is None
+    assert find_champion_ranking(ranks[1:2]) is None
 
 
 def test_history_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from executors.agent.agent import Agent
-from ringrift_cluster.node.leadership import Leadership
+from ringrift_cluster.node.leadership import LeadershipComponent
 from tests.support import preloaded
 
 
@@ -20,7 +20,7 @@ def hang_on_disk() -> None:
 
 
 def hang_in_leadership() -> None:
-    Leadership.stop = lambda *_: asyncio.sleep(600)
+    LeadershipComponent.stop = lambda *_: asyncio.sleep(600)
 
 
 def write_to_terminal(device: str) -> None:

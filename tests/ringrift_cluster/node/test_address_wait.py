@@ -40,16 +40,16 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
             raise simulated.error
         real_bind(self, address)
 
-    async def serve(config: object, listener: socket.socket) -> process.Exit:
-        return process.Exit(0, restart=False)
+    async def serve(config: object, listener: socket.socket) -> process.NodeExitResult:
+        return process.NodeExitResult(0, restart=False)
 
     monkeypatch.setattr(socket.socket, "bind", bind)
-    monkeypatch.setattr(process, "_serve", serve)
+    monkeypatch.setattr(process, "_run_across_role_changes", serve)
     monkeypatch.setattr(address_wait, "RETRY_INTERVAL_S", 0.001)
     return simulated
 
 
-def start(data_dir: Path, bind: str = "127.0.0.1") -> process.Exit:
+def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
     config: Any = SimpleNamespace(data_dir=data_dir, node_id="a", bind=bind, port=0, exit_with_parent=0)
     hangup_handler = signal.getsignal(signal.SIGHUP)
     try:
@@ -70,12 +70,12 @@ def test_a_late_address_is_waited_for(network: Network, tmp_path: Path, error: O
 
 
 def test_a_late_raft_address_is_waited_for(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def serve(config: object, listener: socket.socket) -> process.Exit:
+    async def serve(config: object, listener: socket.socket) -> process.NodeExitResult:
         network.failures = 3
         raise PortTaken("no address") from network.error
 
     start(tmp_path)
-    monkeypatch.setattr(process, "_serve", serve)
+    monkeypatch.setattr(process, "_run_across_role_changes", serve)
     assert start(tmp_path).restart
     assert network.failures == 0
 
@@ -105,4 +105,4 @@ def test_a_signal_ends_the_wait(network: Network, tmp_path: Path) -> None:
 
     start(tmp_path)
     network.failures, network.on_failure = -1, terminate_once
-    assert start(tmp_path) == process.Exit(0, restart=False)
+    assert start(tmp_path) == process.NodeExitResult(0, restart=False)

@@ -11,9 +11,9 @@ from typing import Any
 import httpx
 import pytest
 
-from ringrift_cluster.config.derived_config import NodeConfig, resolve
+from ringrift_cluster.config.derived_config import NodeConfig, resolve_node_config
 from ringrift_cluster.config.members import NODE_ID_FILE
-from ringrift_cluster.config.node_settings import load
+from ringrift_cluster.config.node_settings import load_node_settings
 from ringrift_cluster.node import disk_wait, process
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from tests.support.cluster import eventually, free_ports
@@ -30,7 +30,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeConfig:
     monkeypatch.setattr(disk_wait, "POLL_INTERVAL_S", 0.02)
     http, raft = free_ports(2)
     flags = {"cluster": f"a=127.0.0.1:{http}/{raft}", "node_id": "a", "port": http, "data_dir": str(tmp_path / "d")}
-    return resolve(load(flags), stored_id=None, hostname="box", fresh_id="a")
+    return resolve_node_config(load_node_settings(flags), stored_id=None, hostname="box", fresh_id="a")
 
 
 def refuse(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
@@ -45,7 +45,7 @@ def test_a_node_on_a_full_disk_answers_why_until_there_is_room(
 ) -> None:
     refuse(monkeypatch, errno.ENOSPC)
     room = threading.Event()
-    monkeypatch.setattr(disk_wait, "_is_usable", lambda trouble: room.is_set())
+    monkeypatch.setattr(disk_wait, "_is_disk_usable", lambda trouble: room.is_set())
     reasons: list[str] = []
 
     def ask() -> None:
@@ -70,7 +70,7 @@ def test_a_directory_where_no_node_has_run_is_not_waited_for(
     assert process.serve(config) == EXIT_SETUP
     assert "--data-dir" in capsys.readouterr().err
     (config.data_dir / NODE_ID_FILE).write_text("a\n")
-    monkeypatch.setattr(disk_wait, "_is_usable", lambda trouble: True)
+    monkeypatch.setattr(disk_wait, "_is_disk_usable", lambda trouble: True)
     assert process.serve(config) == BEGUN_ANEW
 
 
@@ -86,6 +86,6 @@ def test_a_disk_is_usable_when_there_is_room_to_work(config: NodeConfig, monkeyp
     config.data_dir.mkdir()
     trouble = disk_wait.DiskError(errno.ENOSPC, config.data_dir / "raft" / "journal.db", "")
     (config.data_dir / "raft").mkdir()
-    assert disk_wait._is_usable(trouble)
+    assert disk_wait._is_disk_usable(trouble)
     monkeypatch.setattr(disk_wait, "MIN_FREE_BYTES", 1 << 60)
-    assert not disk_wait._is_usable(trouble)
+    assert not disk_wait._is_disk_usable(trouble)

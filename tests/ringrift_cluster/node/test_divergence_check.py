@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from ringrift_cluster.node.divergence_check import DivergenceCheck, is_outvoted
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import PauseCluster
 from statemachine.entries import encode_entry
@@ -43,13 +43,13 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
         network = Network()
         network.down.update(down)
         for name, voter in voters.items():
-            network.add(name, FeedApp(voter))
+            network.add(name, ReplicationApp(voter))
         said: list[list[str]] = []
         async with httpx.AsyncClient(transport=network) as http:
             for name, voter in voters.items():
                 own: list[str] = []
                 others = {other: f"http://{other}" for other in voters if other != name}
-                await DivergenceCheck(voter, lambda others=others: others, http, own.append).compare()
+                await DivergenceCheck(voter, lambda others=others: others, http, own.append).compare_digests()
                 said.append(own)
         return said
 

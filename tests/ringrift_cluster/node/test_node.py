@@ -27,16 +27,16 @@ from executors.backoff import Backoff
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.client import Client
-from ringrift_cluster.config.derived_config import resolve
-from ringrift_cluster.config.node_settings import load
+from ringrift_cluster.config.derived_config import resolve_node_config
+from ringrift_cluster.config.node_settings import load_node_settings
 from ringrift_cluster.node import process
 from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP, check_follower, detect_self_follow
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.node.node import Node, SetupError
-from ringrift_cluster.node.parts import AgentPart, BackgroundTasks
+from ringrift_cluster.node.parts import AgentComponent, BackgroundTasks
 from ringrift_cluster.node.role import NodeRole
 from ringrift_cluster.protocol.work import NewWork
-from ringrift_cluster.raft.errors import Removed
+from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, node, program, strays_of
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
 from tests.support.cluster import NodeProcess, eventually, free_ports
@@ -61,8 +61,8 @@ class StubAgent:
 
 @pytest.fixture
 def one(tmp_path: Path) -> Iterator[Node]:
-    config = resolve(
-        load({"cluster": "a=127.0.0.1:9001", "node_id": "f1", "port": 9031, "data_dir": str(tmp_path)}),
+    config = resolve_node_config(
+        load_node_settings({"cluster": "a=127.0.0.1:9001", "node_id": "f1", "port": 9031, "data_dir": str(tmp_path)}),
         stored_id=None,
         hostname="box",
         fresh_id="f1",
@@ -122,7 +122,7 @@ async def test_failed_agent_is_replaced_and_the_node_keeps_running(one: Node, mo
         return StubAgent(fail if len(hired) == 1 else work, joined=True)
 
     executor = LocalAgent(MemoryReplica(), hire)
-    part, tasks = AgentPart(executor, one.shutdown, one.config.data_dir), BackgroundTasks()
+    part, tasks = AgentComponent(executor, one.shutdown, one.config.data_dir), BackgroundTasks()
     async with tasks.group:
         part.start(tasks)
         await asyncio.wait_for(at_work.wait(), 10)
@@ -137,7 +137,7 @@ async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, caps
         raise AgentRefused("a newer process of f1 has joined; this one must stop")
 
     executor = LocalAgent(MemoryReplica(), lambda _: StubAgent(refused, joined=True))  # type: ignore[arg-type, return-value]
-    await AgentPart(executor, one.shutdown, one.config.data_dir).run()
+    await AgentComponent(executor, one.shutdown, one.config.data_dir).run()
     assert one.shutdown.begun()
     await executor.run()  # No new agent is started.
     assert one.shutdown.exit_code == EXIT_SETUP
@@ -254,7 +254,7 @@ def test_a_voter_that_is_removed_since_its_disk_is_full_follows_all_the_same(one
     replica = MemoryReplica()
     replica.removed = "the cluster removed f1"  # type: ignore[attr-defined]
     (one.config.data_dir / "voters.json.tmp").mkdir()  # so that the file cannot be written
-    one._voter_halted(replica, "the cluster removed f1")  # type: ignore[arg-type]
+    one._handle_voter_halt(replica, "the cluster removed f1")  # type: ignore[arg-type]
     assert (one.shutdown.begun(), one.shutdown.next_role) == (True, NodeRole.FOLLOWER)
 
 
@@ -263,18 +263,18 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
 ) -> None:
     async def removed(self: Node) -> int:
         self._listener.close()
-        raise Removed("the cluster removed f1")
+        raise VoterRemoved("the cluster removed f1")
 
     def fails(data_dir: Path) -> Path:
         raise OSError(errno.EROFS, "Read-only file system")
 
     monkeypatch.setattr(Node, "run", removed)
-    monkeypatch.setattr(process, "archive_log", fails)
+    monkeypatch.setattr(process, "archive_raft_directory", fails)
     with (
         socket.socket() as listener,
         pytest.raises(SetupError, match=naming(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
     ):
-        asyncio.run(process._serve(one.config, listener))
+        asyncio.run(process._run_across_role_changes(one.config, listener))
 
 
 def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.config.derived_config import load, resolve
-from ringrift_cluster.node.role import LearnerLog
+from ringrift_cluster.config.derived_config import load_node_settings, resolve_node_config
+from ringrift_cluster.node.role import LearnerReplica
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DiskFailed
 from statemachine.replica import ChangeRefused
@@ -19,7 +19,9 @@ from tests.support.messages import naming
 async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     given = {"cluster": "a=127.0.0.1:1", "node_id": "f1", "port": http, "raft_port": raft, "data_dir": str(tmp_path)}
-    beside = LearnerLog(resolve(load(given), stored_id=None, hostname="box", fresh_id="f1"))
+    beside = LearnerReplica(
+        resolve_node_config(load_node_settings(given), stored_id=None, hostname="box", fresh_id="f1")
+    )
 
     def fail() -> None:
         raise DiskFailed("the disk is gone")

@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest, setting_changes, wizard
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.stage_trials import misfit, try_stages
+from ringrift_cluster.projects.stage_trials import rejected_options_error, try_stages
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings import codec as settings_codec
@@ -71,7 +71,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def test_the_stages_of_a_project_are_tried_on_what_the_ones_before_made(checkout: Path, tmp_path: Path) -> None:
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
     assert [(stage.stage, stage.problem) for stage in stages] == [
         (name, "") for name in ("initial", "selfplay", "export", "training", "evaluation")
@@ -89,8 +89,8 @@ def test_a_program_that_prints_games_is_tried_on_those_of_the_selfplay(checkout:
     program = "import sys, play; _, file, number, size = sys.argv; assert open(file).readlines()[int(number) - 1]\n"
     (checkout / "play.py").write_text(f"import sys\nif __name__ == '__main__':\n    {PROGRAMS['play.py']}")
     (checkout / "show.py").write_text(program + """print('{"board": ["%s"]}' % ('.' * int(size)))""")
-    found = manifest.find(checkout, sys.executable)
-    assert manifest.game_config(found, "hex8_2p").show == Stage("checkout-show", {"size": "2"}, needs=Needs())
+    found = manifest.load_project(checkout, sys.executable)
+    assert manifest.build_game_config(found, "hex8_2p").show == Stage("checkout-show", {"size": "2"}, needs=Needs())
     *_, shown, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert (shown.stage, shown.problem, shown.counts) == ("show", "", {"positions": 1})
     (checkout / "show.py").write_text("print('loading')")
@@ -102,8 +102,8 @@ def test_a_program_that_prints_games_is_tried_on_those_of_the_selfplay(checkout:
 def test_a_program_that_people_play_against_is_tried_on_the_first_model(checkout: Path, tmp_path: Path) -> None:
     (checkout / manifest.FILE).write_text(FILE + """[play]\nrun = "python sticks.py {model}" """)
     sticks.program(checkout)
-    found = manifest.find(checkout, sys.executable)
-    assert manifest.game_config(found, "hex8_2p").play == Stage("checkout-play", needs=Needs())
+    found = manifest.load_project(checkout, sys.executable)
+    assert manifest.build_game_config(found, "hex8_2p").play == Stage("checkout-play", needs=Needs())
     *_, played, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert (played.stage, played.problem, played.counts) == ("play", "", {"moves": 4})
     (checkout / "sticks.py").write_text("raise SystemExit('no such layer')")
@@ -117,14 +117,14 @@ def test_programs_that_show_and_play_are_both_tried_also_on_a_single_core(checko
     both = '[show]\nrun = "python show.py {games} {number}"\n[play]\nrun = "python sticks.py {model}"\n'
     (checkout / manifest.FILE).write_text(FILE + both)
     sticks.program(checkout)
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=1))
     assert [(stage.stage, stage.problem) for stage in stages[-3:]] == [("show", ""), ("play", ""), ("evaluation", "")]
 
 
 def test_a_stage_that_fails_ends_the_trials_with_its_reason(checkout: Path, tmp_path: Path) -> None:
     (checkout / "play.py").write_text("raise SystemExit('no board')")
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
     assert [(stage.stage, bool(stage.problem)) for stage in stages] == [
         ("initial", False),
@@ -136,7 +136,7 @@ def test_a_stage_that_fails_ends_the_trials_with_its_reason(checkout: Path, tmp_
 
 def test_an_evaluation_that_names_wins_alone_is_told_what_else_it_needs(checkout: Path, tmp_path: Path) -> None:
     (checkout / manifest.FILE).write_text(FILE.replace(", (?P<losses>[0-9]+) lost", ""))
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     *_, stage = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
     assert mentions(stage.problem, "3 wins games")
 
@@ -146,13 +146,13 @@ def test_the_evaluation_is_tried_beside_the_others_where_a_core_is_free(checkout
     wait = "import os, time\nwhile not os.path.exists({!r}): time.sleep(0.02)\n"
     (checkout / "match.py").write_text(wait.format(str(tmp_path / "packed")) + PROGRAMS["match.py"])
     (checkout / "pack.py").write_text(PROGRAMS["pack.py"] + f"; open({str(tmp_path / 'packed')!r}, 'w')")
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     stages = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True, cores=2)
     assert not [stage.problem for stage in stages if stage.problem]
 
 
 def test_a_config_has_the_stages_in_their_order_and_the_figures_of_the_file(checkout: Path) -> None:
-    config = manifest.game_config(manifest.find(checkout, "python"), "hex8_3p")
+    config = manifest.build_game_config(manifest.load_project(checkout, "python"), "hex8_3p")
     assert [step.name for step in config.steps] == ["export"]
     assert (config.selfplay.stage.template, config.selfplay.games_per_job) == ("checkout-selfplay", 3)
     assert (config.selfplay.stage.params, config.players) == ({"temperature": "0.5"}, 3)
@@ -189,11 +189,11 @@ BAD_CHANGES = [
 def test_what_is_wrong_with_a_file_is_named(checkout: Path, change: tuple[str, str], words: str) -> None:
     (checkout / manifest.FILE).write_text(FILE.replace(*change))
     with raises_with(BadProject, words):
-        manifest.game_config(manifest.find(checkout, "python"), "hex8_2p")
+        manifest.build_game_config(manifest.load_project(checkout, "python"), "hex8_2p")
 
 
 def test_programs_without_an_environment_run_with_the_python_of_each_node(checkout: Path) -> None:
-    found = manifest.find(checkout, manifest.find_python(checkout, None))
+    found = manifest.load_project(checkout, manifest.find_python(checkout, None))
     assert not any("python" in stage.program.defaults for stage in found.stages)
     with pytest.raises(BadProject, match="--python"):
         manifest.find_python(checkout, checkout / "none")
@@ -202,7 +202,7 @@ def test_programs_without_an_environment_run_with_the_python_of_each_node(checko
 def test_a_stage_with_a_shipped_template_may_change_its_fields(checkout: Path) -> None:
     fields = 'template = "compare-models"\nnice = 3\nenv = { FAST = "1" }'
     (checkout / manifest.FILE).write_text(FILE.replace('run = "python match.py {a} {b}"', fields))
-    program = manifest.find(checkout, "python").stages[-1].program
+    program = manifest.load_project(checkout, "python").stages[-1].program
     assert (program.nice, program.grace_ms) == (3, 60_000)
     assert (program.env["FAST"], program.env["PYTHONPATH"]) == ("1", "{tree}")
 
@@ -215,7 +215,7 @@ def test_a_training_without_steps_is_tried_with_the_names_that_the_loop_gives(ch
         "import sys; (one,) = open(sys.argv[1]).read().split(); assert one.endswith('games-0000.txt'), one\n"
         "open(sys.argv[2], 'w').write('better net')"
     )
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     assert not any(one.problem for one in try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
 
 
@@ -232,10 +232,10 @@ def test_a_ringrift_checkout_is_known_by_its_scripts(tmp_path: Path) -> None:
         (tmp_path / "ai-service" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "ai-service" / name).touch()
     for gpus, plays_with in ((True, "gumbel-selfplay"), (False, "policy-selfplay")):
-        found = manifest.find(tmp_path, "/venv/bin/python", gpus)
+        found = manifest.load_project(tmp_path, "/venv/bin/python", gpus)
         assert found.checkout == tmp_path / "ai-service"
         assert {stage.program.tree for stage in found.stages} == {str(found.checkout)}
-        config = manifest.game_config(found, "square8_2p")
+        config = manifest.build_game_config(found, "square8_2p")
         assert (config.selfplay.stage.needs is None) is gpus
         assert config.selfplay.stage.template == plays_with
     with pytest.raises(BadProject, match="--python"):
@@ -250,11 +250,17 @@ def test_a_parser_is_asked_for_choices_and_unknown_options(tmp_path: Path) -> No
     )
 
     def asked(*arguments: str) -> str:
-        return misfit(("sh", "-c", "x", sys.executable, str(script), *arguments), sys.executable, tmp_path, {})
+        return rejected_options_error(
+            ("sh", "-c", "x", sys.executable, str(script), *arguments), sys.executable, tmp_path, {}
+        )
 
-    assert misfit((sys.executable, "p.py", "--board=hex8"), sys.executable, tmp_path, {}) == ""
-    assert mentions(misfit((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}), "--size")
-    assert "invalid choice: 'hex'" in misfit((sys.executable, "p.py", "--board", "hex"), sys.executable, tmp_path, {})
+    assert rejected_options_error((sys.executable, "p.py", "--board=hex8"), sys.executable, tmp_path, {}) == ""
+    assert mentions(
+        rejected_options_error((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}), "--size"
+    )
+    assert "invalid choice: 'hex'" in rejected_options_error(
+        (sys.executable, "p.py", "--board", "hex"), sys.executable, tmp_path, {}
+    )
     assert asked("--size", "3") == "", "a shell has the command in its script"
     assert not (tmp_path / "ran").exists()
 
@@ -275,13 +281,15 @@ STAND_INS = Path(__file__).parents[2] / "executors" / "stand_ins"
 def test_an_adapter_is_asked_for_its_options_and_those_of_its_script(adapter: str, arguments: list[str]) -> None:
     argv = (sys.executable, str(ADAPTERS / f"{adapter}.py"), *arguments)
     env = {"PYTHONPATH": str(STAND_INS)}
-    assert misfit(argv, sys.executable, STAND_INS, env) == ""
-    assert mentions(misfit((*argv, "--bord=hex8"), sys.executable, STAND_INS, env), "--bord")
+    assert rejected_options_error(argv, sys.executable, STAND_INS, env) == ""
+    assert mentions(rejected_options_error((*argv, "--bord=hex8"), sys.executable, STAND_INS, env), "--bord")
 
 
 def test_every_shipped_template_can_be_placed() -> None:
     for path in manifest.TEMPLATES.glob("*.json"):
-        template = manifest.placed(manifest.builtin_template(path.stem), Path("/opt/x"), "/venv/bin/python")
+        template = manifest.template_for_checkout(
+            manifest.builtin_template(path.stem), Path("/opt/x"), "/venv/bin/python"
+        )
         assert replace(template, tree="").tree == ""
 
 
@@ -446,7 +454,7 @@ def test_somebody_who_has_no_file_is_asked_for_the_stages(
     checkout: Path, voter: tuple[Voter, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (checkout / manifest.FILE).unlink()
-    monkeypatch.setattr(wizard, "is_needed", lambda where: not (where / manifest.FILE).exists())
+    monkeypatch.setattr(wizard, "should_run_wizard", lambda where: not (where / manifest.FILE).exists())
     answers = (
         *("hex8_2p", "python init.py {out}/model.pt", "*.pt"),
         *("python play.py {model} {out}/games.txt", "*.txt", "line"),
@@ -459,4 +467,4 @@ def test_somebody_who_has_no_file_is_asked_for_the_stages(
     said = adopted(voter[1], str(checkout), "--python", sys.executable, text="\n".join([*answers, ""]))
     assert mentions(said, "line lines rows:TABLE {modle}")
     assert "hex8_2p" in voter[0].machine.state.configs()
-    assert [stage.name for stage in manifest.find(checkout, "python").stages] == list(manifest.STAGES)
+    assert [stage.name for stage in manifest.load_project(checkout, "python").stages] == list(manifest.STAGES)

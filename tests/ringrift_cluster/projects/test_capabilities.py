@@ -10,8 +10,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.projects import manifest
-from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials, fit_project, measure
-from ringrift_cluster.projects.sizing import ProgramSpeed, choose
+from ringrift_cluster.projects.capabilities import (
+    CapabilityTrials,
+    ProjectCapabilities,
+    adapt_project_pipeline,
+    measure_command_speed,
+)
+from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
 from tests.support.messages import mentions
 
@@ -51,7 +56,7 @@ seats_a = 1
 """
 
 
-def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Abilities]:
+def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, ProjectCapabilities]:
     """Return the capabilities detected after applying the changes to the engine's source or project file."""
     checkout = place / "checkout"
     checkout.mkdir()
@@ -59,10 +64,10 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Ab
         for old, new in changes.items():
             text = text.replace(old, new)
         (checkout / name).write_text(text)
-    found = manifest.find(checkout, sys.executable)
+    found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "race_2p", sys.executable, place, run=True))
     assert not any(stage.problem for stage in stages), stages
-    trials = AbilityTrials(found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver())
+    trials = CapabilityTrials(found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver())
     return found, trials.find(["random"])
 
 
@@ -73,11 +78,11 @@ def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_
     assert not found.failed
     assert found.baselines == ("random",)
     assert any("100%" in note for note in found.notes)
-    known = manifest.game_config(checkout, "race_2p")
+    known = manifest.build_game_config(checkout, "race_2p")
     for known_before, cap in ((None, 1_000), (known, known.gate.cap_games)):
-        loop = fit_project(checkout, found, 2, 2, known_before)
+        loop = adapt_project_pipeline(checkout, found, 2, 2, known_before)
         assert loop.stages[-1].program.seats_a is None
-        assert manifest.game_config(loop, "race_2p").gate.cap_games == cap
+        assert manifest.build_game_config(loop, "race_2p").gate.cap_games == cap
 
 
 def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> None:
@@ -90,7 +95,7 @@ def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> No
     assert (found.baselines, found.fixed_games) == ((), 7)
     said = "; ".join(found.notes)
     assert mentions(said, "random 7 {seed}")
-    selfplay = manifest.game_config(fit_project(checkout, found, 2, 2, None), "race_2p").selfplay
+    selfplay = manifest.build_game_config(adapt_project_pipeline(checkout, found, 2, 2, None), "race_2p").selfplay
     assert (selfplay.games_per_job, selfplay.job_ms) == (7, 0)
 
 
@@ -117,7 +122,7 @@ def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s:
         spent.append(start_s + games * game_s)
         return games, spent[-1]
 
-    speed, _ = measure(run, 2, start_s + 2 * game_s)
+    speed, _ = measure_command_speed(run, 2, start_s + 2 * game_s)
     seconds = start_s + 50 * game_s
     assert speed.start_s + 50 * speed.game_s == pytest.approx(seconds, rel=0.01)
     assert sum(spent) <= 4 * max(start_s + 2 * game_s, 20)
@@ -140,7 +145,7 @@ def test_the_loop_suits_the_speeds_and_the_fleet(
         "training": ProgramSpeed(start, train),
         "evaluation": ProgramSpeed(start, match),
     }
-    loop = choose(speeds, jobs, players)
+    loop = choose_pipeline_sizes(speeds, jobs, players)
     selfplay, training, gate = loop["selfplay"], loop["training"], loop["gate"]
     between, group = training["games_between"], 2 if players == 2 else 2 * players
     assert between <= training["window_games"] <= 10 * between

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.projects import code_versions, manifest
-from ringrift_cluster.projects.manifest import BadProject, Build
+from ringrift_cluster.projects.manifest import BadProject, BuildCommands
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
@@ -33,7 +33,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def tried(checkout: Path, place: Path) -> dict[str, str]:
     """Run the stages in the packed version and return their problems."""
-    found = manifest.find(checkout, "")
+    found = manifest.load_project(checkout, "")
     place.mkdir()
     there = code_versions.unpack(found, code_versions.pack(found, place), place)
     stages = try_stages(there, "hex8_2p", sys.executable, place / "runs", run=True, cores=1)
@@ -67,7 +67,7 @@ def test_what_git_ignores_is_missed_by_a_trial_and_named(checkout: Path, tmp_pat
 def test_a_failed_program_that_reads_a_list_of_files_is_told_of_the_files_themselves(checkout: Path) -> None:
     write(checkout, manifest.FILE, text=FILE.replace("{each:games}", "{inputs:games}"))
     stages = [StageResult(name, name, "JSONDecodeError") for name in ("export", "training")]
-    found = manifest.find(checkout, "")
+    found = manifest.load_project(checkout, "")
     listed, other = (stage.problem for stage in code_versions.add_failure_hints(stages, found, checkout))
     assert mentions(listed, "JSONDecodeError {inputs:games} {each:games}")
     assert other == "JSONDecodeError"
@@ -85,7 +85,7 @@ def test_a_build_that_fails_or_makes_no_python_is_refused(checkout: Path, tmp_pa
         tried(checkout, tmp_path / "c")
     write(checkout, manifest.FILE, text=FILE)
     (checkout / "out").symlink_to("/tmp")
-    packed = code_versions.pack(manifest.find(checkout, ""), tmp_path)
+    packed = code_versions.pack(manifest.load_project(checkout, ""), tmp_path)
     assert any(mentions(note, "out") for note in packed.notes)
 
 
@@ -110,13 +110,13 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
     ],
 )
 def test_the_python_of_an_environment_that_the_build_makes_is_found(run, python) -> None:
-    assert Build(run).built_python() == python
+    assert BuildCommands(run).built_interpreter_path() == python
 
 
 def test_a_version_names_its_commit_and_whether_files_differ_from_it(checkout: Path, tmp_path: Path) -> None:
     git(checkout, "add", "-A")
     git(checkout, "commit", "-qm", "1")
-    found = manifest.find(checkout, "")
+    found = manifest.load_project(checkout, "")
     made = code_versions.pack(found, tmp_path)
     assert (made.version.commit, made.version.clean) == (git(checkout, "rev-parse", "HEAD"), True)
     write(checkout, "new.py")

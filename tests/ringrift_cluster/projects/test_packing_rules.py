@@ -51,7 +51,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def pack(root: Path) -> tuple[set[str], str]:
     """Return the packed paths other than the project's code, and the notes."""
-    packed = code_versions.pack(manifest.find(root, ""), root.parent)
+    packed = code_versions.pack(manifest.load_project(root, ""), root.parent)
     with tarfile.open(packed.file) as tar:
         names = set(tar.getnames())
     assert names >= CODE
@@ -175,7 +175,7 @@ def test_keys_are_recognized_in_their_usual_forms(tmp_path: Path) -> None:
         *(b" " * ((1 << 20) - offset) + secret.encode() for offset in (2, 30) for secret in (KEY, TOKEN)),
     ):
         file.write_bytes(content)
-        assert secret_files.by_content(file), content[-200:]
+        assert secret_files.detect_secret_by_content(file), content[-200:]
     for content in (
         PRIVATE.public_key().public_bytes(PEM, serialization.PublicFormat.SubjectPublicKeyInfo),
         f'if line == "{KEY.splitlines()[0]}":\n    return parse(line)'.encode(),
@@ -183,4 +183,4 @@ def test_keys_are_recognized_in_their_usual_forms(tmp_path: Path) -> None:
         random.Random(2).randbytes(1 << 20),
     ):
         file.write_bytes(content)
-        assert not secret_files.by_content(file), content[:200]
+        assert not secret_files.detect_secret_by_content(file), content[:200]

@@ -40,14 +40,14 @@ def test_a_request_error_names_the_field_and_the_requirement(body: bytes, mentio
 
 def test_a_stage_error_names_the_table_and_the_field(tmp_path: Path):
     with pytest.raises(ValueError, match=r"training\.run.*string"):
-        manifest.check("training", {"run": 5}, tmp_path)
+        manifest.validate_stage_table("training", {"run": 5}, tmp_path)
 
 
 def test_a_node_setting_error_names_the_file_only_if_the_value_comes_from_it(tmp_path: Path):
     file = tmp_path / "node.toml"
     file.write_text('cpu_slots = "many"\n')
     with pytest.raises(node_settings.SettingsError, match=r"cpu_slots.*node\.toml"):
-        node_settings.load({}, file)
+        node_settings.load_node_settings({}, file)
     with pytest.raises(node_settings.SettingsError, match="cpu_slots") as caught:
-        node_settings.load({"cpu_slots": "few"}, file)
+        node_settings.load_node_settings({"cpu_slots": "few"}, file)
     assert file.name not in str(caught.value)

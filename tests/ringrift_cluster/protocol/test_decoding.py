@@ -9,7 +9,13 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.routes.work import decode_items
-from ringrift_cluster.protocol.decoding import Undecodable, decode_json, decode_msgpack, decode_setting, decode_values
+from ringrift_cluster.protocol.decoding import (
+    Undecodable,
+    convert_string_values,
+    decode_json,
+    decode_msgpack,
+    decode_setting,
+)
 from ringrift_cluster.protocol.work import NewItems, NewWork
 from statemachine.commands.jobs import CompleteJob
 
@@ -71,7 +77,7 @@ def test_an_unknown_field_names_the_known_ones_with_the_nearest_first(raw: bytes
 def test_field_aliases_are_accepted_at_any_depth() -> None:
     raw = b'{"config_key": "a", "rows": [{"config_key": "b"}, {}], "named": {"x": {"config_key": "c"}}}'
     assert read(raw) == Outer("a", None, [Inner("b"), Inner()], {"x": Inner("c")})
-    assert decode_values({"config_key": "a"}, Outer) == Outer("a")
+    assert convert_string_values({"config_key": "a"}, Outer) == Outer("a")
     packed = msgspec.msgpack.encode({"job_id": "sp-1.1", "fence": 3})
     assert decode_msgpack(msgspec.msgpack.Decoder(CompleteJob).decode, packed, CompleteJob).job == "sp-1.1"
 
@@ -85,7 +91,7 @@ def test_field_aliases_are_accepted_at_any_depth() -> None:
     ],
 )
 def test_a_board_and_its_seats_are_a_config_wherever_one_is_taken(raw: bytes, config: str) -> None:
-    assert read(raw) == decode_values(msgspec.json.decode(raw), Outer) == Outer(config)
+    assert read(raw) == convert_string_values(msgspec.json.decode(raw), Outer) == Outer(config)
 
 
 def test_seats_without_a_board_are_no_config() -> None:

@@ -41,7 +41,7 @@ def plain():
 def test_current_field_value_determines_how_the_new_value_is_parsed(path, given, new):
     value = plain()
     assert setting_fields.change_field("config/x", value, path, given) == new
-    assert setting_fields.find_object(value, path)[path.rpartition(".")[2]] == new
+    assert setting_fields.find_parent_object(value, path)[path.rpartition(".")[2]] == new
 
 
 @pytest.mark.parametrize(

@@ -6,17 +6,17 @@ from contextlib import ExitStack
 
 import pytest
 
-from ringrift_cluster.connections.listener import connect
+from ringrift_cluster.connections.listener import create_server_transport
 from ringrift_cluster.raft import transport
-from ringrift_cluster.raft.handshake import Security
-from ringrift_cluster.raft.status import Counters
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.raft.handshake import VoterAuthSettings
+from ringrift_cluster.raft.status import RaftCounters
+from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.support.pki import Authority
 
 
 @pytest.mark.parametrize("side", ["accepts", "dials"])
 async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path, monkeypatch, side):
-    tls, loop = Tls(Authority(tmp_path / "pki").issue("a")), asyncio.get_running_loop()
+    tls, loop = NodeTlsContexts(Authority(tmp_path / "pki").issue("a")), asyncio.get_running_loop()
     lost = asyncio.Event()
 
     class Cancelling(transport.LinkProtocol):
@@ -34,14 +34,23 @@ async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path
         if side == "accepts":
             far = socket.create_connection(listener.getsockname())
             taken, _ = await loop.sock_accept(listener)
-            ours = loop.create_task(connect(taken, Cancelling, tls.link_server(), 60, clear_too=False))
-            silent = tls.link_client().wrap_socket(far, do_handshake_on_connect=False)
+            ours = loop.create_task(
+                create_server_transport(taken, Cancelling, tls.raft_server_context(), 60, clear_too=False)
+            )
+            silent = tls.raft_client_context().wrap_socket(far, do_handshake_on_connect=False)
         else:
             monkeypatch.setattr(transport, "LinkProtocol", Cancelling)
-            links = transport.Transport("a", "", Security(None, tls.link_server, tls.link_client), 0, Counters(), None)
-            ours = loop.create_task(links._open(*listener.getsockname(), tls.link_client()))
+            links = transport.Transport(
+                "a",
+                "",
+                VoterAuthSettings(None, tls.raft_server_context, tls.raft_client_context),
+                0,
+                RaftCounters(),
+                None,
+            )
+            ours = loop.create_task(links._open(*listener.getsockname(), tls.raft_client_context()))
             far, _ = await loop.sock_accept(listener)
-            silent = tls.link_server().wrap_socket(far, server_side=True, do_handshake_on_connect=False)
+            silent = tls.raft_server_context().wrap_socket(far, server_side=True, do_handshake_on_connect=False)
         sockets.enter_context(silent).settimeout(60)
         shaken = asyncio.ensure_future(asyncio.to_thread(silent.do_handshake))
         await asyncio.gather(ours, shaken, return_exceptions=True)

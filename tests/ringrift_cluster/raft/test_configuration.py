@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.raft import membership_change
-from ringrift_cluster.raft.errors import DiskLost, Removed
+from ringrift_cluster.raft.errors import RaftLogLost, VoterRemoved
 from ringrift_cluster.raft.membership_change import Outcome
 from ringrift_cluster.raft.messages import (
     AppendEntries,
     AppendReply,
+    HandshakeResponse,
     Hello,
     PreVote,
     PreVoteReply,
     RequestVote,
     Vote,
-    Welcome,
 )
 from statemachine.commands import Once, encode_command
 from statemachine.commands.cluster import ConfigureVoters
@@ -62,7 +62,7 @@ class Leading(Guarded):
         self.sent.clear()
 
     def remove(self, name: str) -> None:
-        membership_change.remove(self.node, name, "", self.outcomes.append)
+        membership_change.remove_voter(self.node, name, "", self.outcomes.append)
 
     @property
     def counted(self) -> tuple[str, ...]:
@@ -144,7 +144,7 @@ class TestOneAtATime:
         leader = Guarded(tmp_path)
         leader.lead()
         outcomes: list[Outcome] = []
-        membership_change.remove(leader.node, "c", "", outcomes.append)
+        membership_change.remove_voter(leader.node, "c", "", outcomes.append)
         leader.wait(0.9)
         assert not outcomes
         leader.wait(0.2)
@@ -152,7 +152,7 @@ class TestOneAtATime:
         # Both followers respond, but neither has the leader's first entry.
         for peer in "bc":
             leader.acknowledge(peer, 1)
-        membership_change.remove(leader.node, "c", "", outcomes.append)
+        membership_change.remove_voter(leader.node, "c", "", outcomes.append)
         assert leader.node.membership.voters == ("a", "b", "c")
         for _ in range(3):
             last = leader.node.journal.last_index
@@ -215,9 +215,9 @@ class TestOneAtATime:
         leader = Leading(tmp_path)
         leader.settle("b", "c")
         for _ in range(2):
-            membership_change.remove(leader.node, "c", "r1", leader.outcomes.append)
+            membership_change.remove_voter(leader.node, "c", "r1", leader.outcomes.append)
         leader.settle("b")
-        membership_change.remove(leader.node, "c", "r1", leader.outcomes.append)
+        membership_change.remove_voter(leader.node, "c", "r1", leader.outcomes.append)
         assert leader.outcomes == [leader.node.membership.configuration] * 3
         leader.remove("c")
         assert mentions(leader.refused(), "c")
@@ -239,7 +239,7 @@ class TestTheOneThatGoes:
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
         voter.wait(3.0)
         assert not voter.take(PreVote)
-        with pytest.raises(Removed, match=naming("b", "c")):
+        with pytest.raises(VoterRemoved, match=naming("b", "c")):
             voter.get("b", AppendEntries(1, 3, 3, 1, []))
 
     def test_late_acknowledgements_from_a_removed_voter_are_harmless(self, tmp_path):
@@ -274,7 +274,7 @@ class TestTheOneThatGoes:
         assert "ringrift-node voters add c" in told.detail
         away = Guarded(tmp_path / "c", node_id="c")
         away.node.membership.answered(hello("a", configured=3), told)
-        with pytest.raises(Removed, match=naming("voters add c")):
+        with pytest.raises(VoterRemoved, match=naming("voters add c")):
             away.turn()
 
 
@@ -318,7 +318,9 @@ class TestTheLogOfAVoter:
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
     def test_lagging_voter_cannot_stop_a_joining_node(self, tmp_path, reason):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
-        joins.node.membership.answered(hello("b", configured=3), Welcome(reason, "b knows d by its log of last week"))
+        joins.node.membership.answered(
+            hello("b", configured=3), HandshakeResponse(reason, "b knows d by its log of last week")
+        )
         joins.turn()
         assert joins.node.halted is None
 
@@ -332,12 +334,16 @@ class TestTheLogOfAVoter:
         )
         joins.get("b", AppendEntries(1, 3, 3, 1, []))
         assert not joins.node.membership.joining
-        joins.node.membership.answered(hello("a", configured=2), Welcome(reason, "a knows d by an older list"))
+        joins.node.membership.answered(
+            hello("a", configured=2), HandshakeResponse(reason, "a knows d by an older list")
+        )
         joins.turn()
         assert joins.node.status.role == "voter"
         # A rejection based on a voter list at least as new as the node's own list does stop the node.
-        with pytest.raises((Removed, DiskLost)):
-            joins.node.membership.answered(hello("a", configured=3), Welcome(reason, "a knows d by this list"))
+        with pytest.raises((VoterRemoved, RaftLogLost)):
+            joins.node.membership.answered(
+                hello("a", configured=3), HandshakeResponse(reason, "a knows d by this list")
+            )
             joins.turn()
 
 

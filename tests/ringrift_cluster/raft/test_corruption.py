@@ -17,11 +17,11 @@ import pytest
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalDamaged, NodeIdMismatch, RaftError
 from ringrift_cluster.raft.log import REGULAR
-from ringrift_cluster.raft.log_store import Mark, SqliteStore, encode_mark, mark_path
+from ringrift_cluster.raft.log_store import HighWaterMark, SqliteStore, encode_high_water_mark, high_water_mark_path
 from ringrift_cluster.raft.messages import AppendEntries, LogEntry
 from ringrift_cluster.raft.options import RaftLimits
-from ringrift_cluster.raft.recovery import read_offline, survivor
-from ringrift_cluster.raft.verify import verify
+from ringrift_cluster.raft.recovery import read_state_offline, read_surviving_state
+from ringrift_cluster.raft.verify import verify_data_dir
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
@@ -57,7 +57,7 @@ def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteStore]
     leader = next(name for name in VOTERS if name != node_id)
     for at in range(2, LAST + 1, 2):
         alone.get(leader, AppendEntries(1, at - 1, at - 1, 0 if at == 2 else 1, [entry(at), entry(at + 1)]))
-        while (job := alone.node.take_task()) is not None:
+        while (job := alone.node.pop_background_task()) is not None:
             job.run()
             job.finish()
             alone.turn()
@@ -81,7 +81,7 @@ def content(root: Path) -> Content:
     alone, store = voter(root)
     journal = alone.node.journal
     names = ("node_id", "log_id", "cluster_id", "term", "vote", "commit", "admitted", "known_logs", "voters")
-    facts = {name: journal.fact(name) for name in names}
+    facts = {name: journal.get_metadata(name) for name in names}
     found = Content(facts, journal[:], alone.node.machine.index, alone.node.machine.chain)
     store.close()
     return found
@@ -228,7 +228,7 @@ def renamed_snapshot(root: Path, _: Samples) -> None:
 
 
 def mark_of_another_log(root: Path, _: Samples) -> None:
-    mark_path(journal_of(root)).write_bytes(encode_mark(Mark("f" * 32, 1)))
+    high_water_mark_path(journal_of(root)).write_bytes(encode_high_water_mark(HighWaterMark("f" * 32, 1)))
 
 
 SAME = ()
@@ -325,10 +325,10 @@ CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
     "shm of garbage": ("killed", lambda r, s: (r / "raft" / "journal.db-shm").write_bytes(b"\x5a" * 32768), SAME),
     "shm missing": ("killed", lambda r, s: (r / "raft" / "journal.db-shm").unlink(missing_ok=True), SAME),
     # the mark
-    "mark missing": ("stopped", missing(lambda r: mark_path(journal_of(r))), SAME),
-    "mark empty": ("stopped", cut(lambda r: mark_path(journal_of(r)), 0), SAME),
-    "mark of garbage": ("stopped", garbage(lambda r: mark_path(journal_of(r))), SAME),
-    "older mark": ("stopped", replaced(lambda r: mark_path(journal_of(r)), lambda s: s.old), SAME),
+    "mark missing": ("stopped", missing(lambda r: high_water_mark_path(journal_of(r))), SAME),
+    "mark empty": ("stopped", cut(lambda r: high_water_mark_path(journal_of(r)), 0), SAME),
+    "mark of garbage": ("stopped", garbage(lambda r: high_water_mark_path(journal_of(r))), SAME),
+    "older mark": ("stopped", replaced(lambda r: high_water_mark_path(journal_of(r)), lambda s: s.old), SAME),
     "mark of another log": ("stopped", mark_of_another_log, JOURNAL),
     # snapshots
     "snapshot empty": ("stopped", cut(newest_snapshot, 0), SNAPSHOT),
@@ -388,7 +388,7 @@ def test_verify_reports_the_corruption_that_prevents_startup(name: str, samples:
     root = tmp_path / "a"
     shutil.copytree(getattr(samples, sample), root)
     damage(root, samples)
-    report = verify(root)
+    report = verify_data_dir(root)
     assert not any("\n" in sentence for sentence in report.damages)
     if values or name == "older snapshot damaged, newest sound":
         assert report.damages
@@ -432,8 +432,8 @@ def test_a_voter_is_read_the_same_whatever_its_directory_is_called(name: str, sa
     for folder in (tmp_path / "plain", tmp_path / name):
         root = folder / "data"
         shutil.copytree(samples.killed, root)
-        report, kept = verify(root), survivor(root, "a")
-        found.append((report, kept.lost, kept.machine.index, kept.machine.chain, read_offline(root).chain))
+        report, kept = verify_data_dir(root), read_surviving_state(root, "a")
+        found.append((report, kept.lost, kept.machine.index, kept.machine.chain, read_state_offline(root).chain))
         assert not report.damages
     assert found[0] == found[1]
     assert sorted(p.name for p in tmp_path.iterdir()) == sorted(["plain", name])

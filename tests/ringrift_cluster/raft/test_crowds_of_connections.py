@@ -21,7 +21,7 @@ from ringrift_cluster.connections.listener import (
     connection_limit_key,
 )
 from ringrift_cluster.raft import transport
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.ringrift_cluster.raft.loopback import Loopback, add, until
 from tests.ringrift_cluster.raft.test_tls import Certified
 from tests.ringrift_cluster.raft.test_transport import run
@@ -47,7 +47,7 @@ class TestPendingConnections:
         pending = PendingConnections(2)
         known = connection("v")
         pending.add(known)
-        pending.authenticated(known, "b")
+        pending.mark_authenticated(known, "b")
         back, other = connection("v"), connection("y")
         pending.add(back)
         pending.add(other)
@@ -126,7 +126,11 @@ class TestAFlood:
 
         async def story():
             async with cluster_kind(tmp_path) as cluster:
-                context = Tls(cluster.authority.issue("gpu-1", voter=False)).link_client() if known else None
+                context = (
+                    NodeTlsContexts(cluster.authority.issue("gpu-1", voter=False)).raft_client_context()
+                    if known
+                    else None
+                )
                 await cluster.start()
                 leader = await cluster.leader()
                 name, target = next((n, r) for n, r in cluster.running.items() if r is not leader)

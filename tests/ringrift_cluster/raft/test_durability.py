@@ -125,7 +125,7 @@ class TestARestartKeepsWhatWasAcknowledged:
     def _snapshot(self, voter: Guarded) -> int:
         snapshots.request_snapshot(voter.node, 0, lambda file: None)
         voter.turn()
-        job = voter.node.take_task()
+        job = voter.node.pop_background_task()
         assert job is not None
         job.run()
         job.finish()
@@ -175,7 +175,7 @@ class TestARestartKeepsWhatWasAcknowledged:
     def test_a_journal_without_its_snapshot_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=6, commit=6)
-        voter.node.journal.drop_before(4)
+        voter.node.journal.drop_entries_before(4)
         voter.get("b", AppendEntries(1, 6, 6, 1, entries(7, 7, 1)))
         with pytest.raises(JournalDamaged, match=naming(4, "raft recover")):
             Guarded(tmp_path, disk=voter.disk)

@@ -8,11 +8,11 @@ from ringrift_cluster.raft import leadership_transfer, pysyncobj_adapter
 from ringrift_cluster.raft.messages import (
     AppendEntries,
     AppendReply,
-    HandOver,
     PreVote,
     PreVoteReply,
     RequestVote,
     TimeoutNow,
+    TransferLeadership,
     Vote,
 )
 from statemachine.replica import Proposed
@@ -260,7 +260,7 @@ class TestLeadershipIsHandedOver:
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         leadership_transfer.start(voter.node, "a", 1.0, lambda leader: None)
-        assert voter.take(HandOver) == [("b", HandOver("a"))]
+        assert voter.take(TransferLeadership) == [("b", TransferLeadership("a"))]
 
 
 class TestAnOrderToTakeOverEndsWithItsTerm:

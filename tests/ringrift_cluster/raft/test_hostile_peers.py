@@ -21,19 +21,19 @@ from ringrift_cluster.raft.handshake import MAC_BYTES, FrameMac
 from ringrift_cluster.raft.messages import (
     AppendEntries,
     AppendReply,
-    FetchPart,
+    FetchSnapshotPart,
     ForwardProposals,
+    HandshakeProof,
+    HandshakeResponse,
     Hello,
     Message,
     OfferSnapshot,
     PreVote,
     PreVoteReply,
-    Proof,
     RequestVote,
     SnapshotPart,
     TimeoutNow,
     Vote,
-    Welcome,
     decode_handshake_message,
     encode,
 )
@@ -74,14 +74,14 @@ class Knock:
         self.writer.write(framed(mine))
         theirs = await frame(self.reader)
         self.text = len(mine).to_bytes(4, "big") + mine + theirs
-        self.say(Proof(hmac.digest(self.secret, b"ringrift voter dial" + self.text, hashlib.sha256)))
-        assert isinstance(decode_handshake_message(await frame(self.reader)), Proof)
+        self.say(HandshakeProof(hmac.digest(self.secret, b"ringrift voter dial" + self.text, hashlib.sha256)))
+        assert isinstance(decode_handshake_message(await frame(self.reader)), HandshakeProof)
 
     async def enter(self) -> FrameMac:
         """Connect as a voter and return the MAC for outgoing frames."""
         await self.prove()
-        assert decode_handshake_message(await frame(self.reader)) == Welcome("", "")
-        self.say(Welcome("", ""))
+        assert decode_handshake_message(await frame(self.reader)) == HandshakeResponse("", "")
+        self.say(HandshakeResponse("", ""))
         return FrameMac(self.secret, b"dial", self.text)
 
     async def closed(self) -> None:
@@ -114,7 +114,7 @@ class TestBeforeTheProof:
             framed(b""),
             (64 * 1024 + 1).to_bytes(4, "big"),
             framed(encode(greeting("z"))) + framed(encode(greeting("z"))),
-            framed(encode(Welcome("", ""))),
+            framed(encode(HandshakeResponse("", ""))),
         ],
         ids=[
             "deep",
@@ -201,7 +201,7 @@ class TestBeforeTheProof:
             await knock.open()
             knock.say(greeting())
             await frame(knock.reader)
-            knock.say(Proof(b"guess"))
+            knock.say(HandshakeProof(b"guess"))
             assert await knock.reader.read() == b""
             knock.writer.close()
 
@@ -217,9 +217,9 @@ class TestWithTheSecret:
                 await knock.open()
                 await knock.prove()
                 answer = decode_handshake_message(await frame(knock.reader))
-                assert isinstance(answer, Welcome)
+                assert isinstance(answer, HandshakeResponse)
                 assert answer.reason == "not_a_voter"
-                knock.say(Welcome("other_log", "you are not who you were"))
+                knock.say(HandshakeResponse("other_log", "you are not who you were"))
                 await knock.closed()
             await until(lambda: counters.refusals["not_a_voter"] == 40, "the refusals")
             assert len(cluster.running["b"].status().refused) <= 16
@@ -234,7 +234,7 @@ class TestWithTheSecret:
                 await knock.open()
                 await knock.prove()
                 await frame(knock.reader)
-                knock.say(Welcome(f"reason {count}", ""))
+                knock.say(HandshakeResponse(f"reason {count}", ""))
                 await knock.closed()
             assert dict(pair.counters[1].refusals) == {"turned_away": 5, "handshake": 5}
 
@@ -432,7 +432,7 @@ class TestABadVoter:
         hs.builds(PreVoteReply, natural, natural, hs.booleans()),
         hs.builds(TimeoutNow, natural),
         hs.builds(OfferSnapshot, natural, natural, natural, natural, hs.just("0" * 64)),
-        hs.builds(FetchPart, natural, natural, natural),
+        hs.builds(FetchSnapshotPart, natural, natural, natural),
         hs.builds(SnapshotPart, natural, natural, natural, hs.binary(max_size=8)),
         hs.builds(ForwardProposals, hs.lists(hs.tuples(natural, hs.lists(blob, max_size=3), natural), max_size=3)),
     )

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
-from ringrift_cluster.raft.verify import verify
+from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import Consistency
 from tests.ringrift_cluster.raft.loopback import FAST, add, free_ports
@@ -50,7 +50,7 @@ def test_acknowledged_commands_survive_sigkill(tmp_path):
         acknowledged |= {line.strip() for line in child.stdout.read().splitlines(keepends=True) if line.endswith("\n")}
         child.stdout.close()
         child.wait()
-        assert not verify(tmp_path).damages
+        assert not verify_data_dir(tmp_path).damages
 
     async def read() -> set[str]:
         replica = RaftReplica.start(config(tmp_path, port))

@@ -10,17 +10,23 @@ import pytest
 
 from executors.storage.disk_errors import find_disk_cause
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DataDirLocked, DiskFailed, JournalDamaged, JournalUnused
-from ringrift_cluster.raft.log import Batch, Journal
+from ringrift_cluster.raft.errors import (
+    REPAIR_INSTRUCTIONS,
+    DataDirLocked,
+    DiskFailed,
+    JournalDamaged,
+    JournalNeverWritten,
+)
+from ringrift_cluster.raft.log import Journal, JournalWriteBatch
 from ringrift_cluster.raft.log_store import WAL_BYTES, SqliteStore
-from ringrift_cluster.raft.recovery import read_offline
+from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import SnapshotDir
-from ringrift_cluster.raft.verify import verify
+from ringrift_cluster.raft.verify import verify_data_dir
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import freeze, header
+from statemachine.snapshot_format import build_header, freeze_state
 from tests.ringrift_cluster.raft.single_voter import entries
 from tests.support.messages import mentions, naming
 
@@ -31,7 +37,7 @@ def path(tmp_path: Path) -> Path:
     return DataDir(tmp_path).journal
 
 
-def write(path: Path, *batches: Batch) -> None:
+def write(path: Path, *batches: JournalWriteBatch) -> None:
     store = SqliteStore(path)
     for batch in batches:
         store.write(batch)
@@ -46,7 +52,7 @@ def indexes(path: Path) -> list[int]:
 
 
 def test_entries_and_metadata_round_trip(path):
-    write(path, Batch(entries=entries(1, 5, 2), facts={"term": "2", "vote": "a"}))
+    write(path, JournalWriteBatch(entries=entries(1, 5, 2), facts={"term": "2", "vote": "a"}))
     store = SqliteStore(path)
     stored = store.load()
     store.close()
@@ -59,7 +65,7 @@ def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
     log = path.with_name(f"{path.name}-wal")
     assert log.stat().st_size == WAL_BYTES
     for number in range(1, 50):
-        store.write(Batch(entries=[(b"x" * 1000, number, 1)]))
+        store.write(JournalWriteBatch(entries=[(b"x" * 1000, number, 1)]))
     assert log.stat().st_size == WAL_BYTES
     # Copy the files as kill -9 leaves them, including the bytes after the last frame.
     copies = DataDir(tmp_path / "copy")
@@ -72,12 +78,17 @@ def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
 
 
 def test_suffix_and_prefix_can_be_truncated(path):
-    write(path, Batch(entries=entries(1, 9, 1)), Batch(truncate_from=7, entries=entries(7, 7, 2)), Batch(drop_before=4))
+    write(
+        path,
+        JournalWriteBatch(entries=entries(1, 9, 1)),
+        JournalWriteBatch(truncate_from=7, entries=entries(7, 7, 2)),
+        JournalWriteBatch(drop_entries_before=4),
+    )
     assert indexes(path) == [4, 5, 6, 7]
 
 
 def test_a_snapshot_takes_the_place_of_everything(path):
-    write(path, Batch(entries=entries(1, 9, 1)), Batch(clear=True, entries=entries(40, 40, 3)))
+    write(path, JournalWriteBatch(entries=entries(1, 9, 1)), JournalWriteBatch(clear=True, entries=entries(40, 40, 3)))
     assert indexes(path) == [40]
 
 
@@ -88,7 +99,7 @@ def test_a_journal_hands_out_each_change_once(path):
         journal.add(*one)
     journal.deleteEntriesFrom(4)
     journal.add(*entries(5, 5, 2)[0])
-    journal.drop_before(3)
+    journal.drop_entries_before(3)
     assert journal.dirty
     batch = journal.take()
     assert batch is not None
@@ -100,17 +111,17 @@ def test_a_journal_hands_out_each_change_once(path):
 
 
 def test_flipped_bit_is_reported(path):
-    write(path, Batch(entries=entries(1, 5, 1)))
+    write(path, JournalWriteBatch(entries=entries(1, 5, 1)))
     with sqlite3.connect(path) as db:
         db.execute("UPDATE entries SET data = x'00ff' WHERE idx = 3")
     db.close()
     with pytest.raises(JournalDamaged, match=naming(path, 3, "raft recover")):
         indexes(path)
-    assert any(mentions(d, path, 3) for d in verify(path.parent.parent).damages)
+    assert any(mentions(d, path, 3) for d in verify_data_dir(path.parent.parent).damages)
 
 
 def test_gap_is_reported(path):
-    write(path, Batch(entries=entries(1, 5, 1)))
+    write(path, JournalWriteBatch(entries=entries(1, 5, 1)))
     with sqlite3.connect(path) as db:
         db.execute("DELETE FROM entries WHERE idx IN (3, 4)")
     db.close()
@@ -125,7 +136,7 @@ def test_non_journal_file_is_reported(path):
 
 
 def test_unknown_schema_is_reported(path):
-    write(path, Batch(facts={"schema": "99"}))
+    write(path, JournalWriteBatch(facts={"schema": "99"}))
     with pytest.raises(JournalDamaged, match=naming(path, 99)):
         indexes(path)
 
@@ -134,15 +145,15 @@ def test_a_failed_write_is_final(path):
     store = SqliteStore(path)
     store.close()
     with pytest.raises(DiskFailed, match=naming(path)):
-        store.write(Batch(entries=entries(1, 1, 1)))
+        store.write(JournalWriteBatch(entries=entries(1, 1, 1)))
 
 
 def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
     store = SqliteStore(path)
-    store.write(Batch(entries=entries(1, 5, 1)))
+    store.write(JournalWriteBatch(entries=entries(1, 5, 1)))
     store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     with pytest.raises(DiskFailed, match=naming(path)) as caught:
-        store.write(Batch(entries=[(bytes(100_000), 6, 1)]))
+        store.write(JournalWriteBatch(entries=[(bytes(100_000), 6, 1)]))
     trouble = find_disk_cause(caught.value, path)
     assert trouble.is_full
     assert trouble.is_transient
@@ -152,7 +163,7 @@ def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
 
 @pytest.mark.parametrize("code", [sqlite3.SQLITE_IOERR_SHMSIZE, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY])
 def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeypatch, code):
-    write(path, Batch(entries=entries(1, 5, 1)))
+    write(path, JournalWriteBatch(entries=entries(1, 5, 1)))
 
     def refuse(*_, **__):
         error = sqlite3.OperationalError("disk I/O error")
@@ -161,7 +172,7 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
 
     with monkeypatch.context() as patch:
         patch.setattr(SqliteStore, "_open", refuse)
-        for check in (lambda: SqliteStore(path), lambda: verify(path.parent.parent)):
+        for check in (lambda: SqliteStore(path), lambda: verify_data_dir(path.parent.parent)):
             with pytest.raises(DiskFailed) as caught:
                 check()
             assert REPAIR_INSTRUCTIONS not in str(caught.value)
@@ -170,7 +181,7 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
 
 def test_a_journal_whose_first_start_was_cut_short_is_not_called_damaged(path):
     path.touch()
-    with pytest.raises(JournalUnused, match=naming(path)):
+    with pytest.raises(JournalNeverWritten, match=naming(path)):
         SqliteStore(path, read_only=True)
     assert indexes(path) == []
 
@@ -196,39 +207,39 @@ class TestOffline:
             machine.apply(i, 1, data)
             if i == 8:
                 snapshots = SnapshotDir(DataDir(tmp_path).snapshots)
-                frozen = freeze(machine)
-                snapshots.adopt(snapshots.write(frozen, header(frozen, "id", ("a",))))
+                frozen = freeze_state(machine)
+                snapshots.adopt(snapshots.write(frozen, build_header(frozen, "id", ("a",))))
         self.chain = machine.chain
-        write(path, Batch(entries=log, facts={"commit": "11", "node_id": "a", "term": "1"}))
+        write(path, JournalWriteBatch(entries=log, facts={"commit": "11", "node_id": "a", "term": "1"}))
         return tmp_path
 
     def test_it_replays_to_the_commit_index(self, data_dir):
-        assert list(read_offline(data_dir).state.work) == [f"w{i}" for i in range(3, 12)]
+        assert list(read_state_offline(data_dir).state.work) == [f"w{i}" for i in range(3, 12)]
 
     def test_it_replays_to_an_index(self, data_dir):
-        assert read_offline(data_dir, 5).index == 5
-        assert list(read_offline(data_dir, 9).state.work) == [f"w{i}" for i in range(3, 10)]
+        assert read_state_offline(data_dir, 5).index == 5
+        assert list(read_state_offline(data_dir, 9).state.work) == [f"w{i}" for i in range(3, 10)]
 
     def test_possibly_uncommitted_entries_are_not_replayed(self, data_dir):
         with pytest.raises(LookupError, match=naming(11, 12)):
-            read_offline(data_dir, 12)
+            read_state_offline(data_dir, 12)
 
     def test_from_a_compacted_journal_it_starts_at_the_snapshot(self, data_dir, path):
-        whole = read_offline(data_dir).chain
-        write(path, Batch(drop_before=7))
-        assert read_offline(data_dir).chain == whole
+        whole = read_state_offline(data_dir).chain
+        write(path, JournalWriteBatch(drop_entries_before=7))
+        assert read_state_offline(data_dir).chain == whole
         with pytest.raises(LookupError, match=naming(6, 8)):
-            read_offline(data_dir, 6)
+            read_state_offline(data_dir, 6)
 
     def test_valid_directory_reports_no_corruption(self, data_dir):
-        report = verify(data_dir)
+        report = verify_data_dir(data_dir)
         assert not report.damages
         assert (report.entries, report.commit, report.snapshots) == (12, 11, ["8-1"])
 
     def test_corrupt_snapshot_is_reported(self, data_dir):
         (DataDir(data_dir).snapshots / "8-1.snap").write_bytes(b"RRSNAP1\nxx")
-        assert any("8-1.snap" in d for d in verify(data_dir).damages)
+        assert any("8-1.snap" in d for d in verify_data_dir(data_dir).damages)
 
     def test_directory_without_a_voter_is_reported(self, tmp_path):
         with pytest.raises(JournalDamaged, match=naming(tmp_path / "nothing")):
-            read_offline(tmp_path / "nothing")
+            read_state_offline(tmp_path / "nothing")

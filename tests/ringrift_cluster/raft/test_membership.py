@@ -4,8 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.raft.errors import DiskLost, NodeIdMismatch
-from ringrift_cluster.raft.messages import AppendEntries, AppendReply, Hello, PreVote, RequestVote, Vote, Welcome
+from ringrift_cluster.raft.errors import NodeIdMismatch, RaftLogLost
+from ringrift_cluster.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    HandshakeResponse,
+    Hello,
+    PreVote,
+    RequestVote,
+    Vote,
+)
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
 from tests.simulation.disk import Disk
 from tests.support.messages import naming
@@ -52,7 +60,7 @@ class TestAnEmptyLog:
         voter = Guarded(tmp_path, join=False)
         voter.greet("b", cluster_id="x1")
         # Both ends dialed, and the second handshake completes before the first connection is reported as closed.
-        voter.node.membership.answered(hello("b", cluster="x1"), Welcome("", ""))
+        voter.node.membership.answered(hello("b", cluster="x1"), HandshakeResponse("", ""))
         voter.node.disconnected("b")
         voter.node.connected("b")
         voter.greet("c", cluster_id="x1")
@@ -98,8 +106,8 @@ class TestALostDisk:
 
     def test_voter_that_lost_its_log_stops_with_the_peers_error(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
-        with pytest.raises(DiskLost, match="explanation-of-b"):
-            voter.node.membership.answered(hello("b", cluster="x1"), Welcome("other_log", "explanation-of-b"))
+        with pytest.raises(RaftLogLost, match="explanation-of-b"):
+            voter.node.membership.answered(hello("b", cluster="x1"), HandshakeResponse("other_log", "explanation-of-b"))
 
 
 class TestGreetings:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.raft.messages import AppendEntries, Forwarded, ForwardProposals, ForwardResult
+from ringrift_cluster.raft.messages import AppendEntries, ForwardedResults, ForwardProposals, ForwardResult
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.raft.status import status_with_current_age
 from statemachine.commands.work import AddWork
@@ -229,7 +229,7 @@ class TestForwarding:
     def test_leader_response_completes_a_forwarded_proposal(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
-        voter.get("b", Forwarded([ForwardResult(number, 7, 1, [Done("x")])]))
+        voter.get("b", ForwardedResults([ForwardResult(number, 7, 1, [Done("x")])]))
         assert answers == [Proposed(7, 1, (Done("x"),))]
 
     def test_a_broken_connection_leaves_it_unknown(self, tmp_path):
@@ -242,14 +242,14 @@ class TestForwarding:
     def test_former_leader_returns_a_forwarded_proposal(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
-        voter.get("b", Forwarded([ForwardResult(number, 0, 0, [], "not_leader")]))
+        voter.get("b", ForwardedResults([ForwardResult(number, 0, 0, [], "not_leader")]))
         assert not answers
         assert voter.take(ForwardProposals)
 
     def test_an_answer_of_another_voter_is_ignored(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
-        voter.get("c", Forwarded([ForwardResult(number, 7, 1, [Done("x")])]))
+        voter.get("c", ForwardedResults([ForwardResult(number, 7, 1, [Done("x")])]))
         assert not answers
 
     @pytest.mark.parametrize("refusal", ["", "not_leader", "busy"])
@@ -258,10 +258,10 @@ class TestForwarding:
         earlier = self._forwarded(before, [])
         voter, answers = Guarded(tmp_path, disk=before.disk, seed=2), []
         number = self._forwarded(voter, answers)
-        voter.get("b", Forwarded([ForwardResult(earlier, 7, 1, [Done("of another")], refusal)]))
+        voter.get("b", ForwardedResults([ForwardResult(earlier, 7, 1, [Done("of another")], refusal)]))
         assert not answers
         assert not voter.take(ForwardProposals)
-        voter.get("b", Forwarded([ForwardResult(number, 8, 1, [Done("its own")])]))
+        voter.get("b", ForwardedResults([ForwardResult(number, 8, 1, [Done("its own")])]))
         assert answers == [Proposed(8, 1, (Done("its own"),))]
 
     def test_the_leader_proposes_and_answers(self, tmp_path):
@@ -270,7 +270,7 @@ class TestForwarding:
         voter.acknowledge("b", 2)
         voter.get("c", ForwardProposals([(5, [add("w")], 1000)]))
         voter.acknowledge("b", voter.node.journal.last_index)
-        ((peer, answer),) = voter.take(Forwarded)
+        ((peer, answer),) = voter.take(ForwardedResults)
         assert peer == "c"
         assert (answer.items[0].number, answer.items[0].refusal) == (5, "")
         assert answer.items[0].results == [Done({"work": "w", "status": "pending"})]
@@ -279,7 +279,7 @@ class TestForwarding:
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.get("c", ForwardProposals([(5, [add("w")], 1000)]))
-        assert voter.take(Forwarded)[0][1].items[0].refusal == "not_leader"
+        assert voter.take(ForwardedResults)[0][1].items[0].refusal == "not_leader"
 
 
 class TestReads:

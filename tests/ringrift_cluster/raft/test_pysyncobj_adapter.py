@@ -106,7 +106,7 @@ def test_a_pickle_in_an_entry_is_bytes_and_nothing_else(tmp_path):
     with pytest.raises(Halt, match=naming(2)):
         voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00" + pickle.dumps(Bomb()), 2, 1)]))
     assert not Bomb.exploded
-    assert pysyncobj_adapter.OpaqueCommands.loads(pickle.dumps(Bomb()))[0] == 0
+    assert pysyncobj_adapter.RawBytesPickler.loads(pickle.dumps(Bomb()))[0] == 0
     assert not Bomb.exploded
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pysyncobj.pickle
 import pytest
 
-from ringrift_cluster.raft.errors import Diverged
+from ringrift_cluster.raft.errors import LogDiverged
 from ringrift_cluster.raft.log import Journal, StoredLog
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply
 from ringrift_cluster.raft.pysyncobj_adapter import private_syncobj
@@ -58,7 +58,7 @@ class TestARepeatedAppendRemovesNothing:
     def test_entries_below_the_first_one_held_are_no_rejection(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=9, commit=9)
-        voter.node.journal.drop_before(6)
+        voter.node.journal.drop_entries_before(6)
         voter.get("b", AppendEntries(1, 9, 3, 1, entries(4, 10, 1)))
         assert voter.node.journal.last_index == 10
         assert voter.take(AppendReply) == [("b", AppendReply(1, 11, True, 10))]
@@ -197,13 +197,13 @@ class TestWhatIsCommittedIsNeverRemoved:
     def test_a_conflict_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(Diverged, match=naming(3)):
+        with pytest.raises(LogDiverged, match=naming(3)):
             voter.get("b", AppendEntries(2, 5, 2, 1, entries(3, 3, 2)))
 
     def test_another_term_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(Diverged, match=naming(4, "b")):
+        with pytest.raises(LogDiverged, match=naming(4, "b")):
             voter.get("b", AppendEntries(3, 5, 4, 2, []))
 
 
@@ -276,11 +276,11 @@ class TestCompactionKeepsOneEntry:
 
     def test_our_journal_refuses(self):
         journal = Journal(StoredLog({}, entries(1, 3, 1)))
-        with pytest.raises(Diverged, match=naming(3)):
+        with pytest.raises(LogDiverged, match=naming(3)):
             journal.deleteEntriesTo(3)
         journal.deleteEntriesTo(2)
         assert [e[1] for e in journal[:]] == [3]
 
     def test_it_refuses_to_be_cleared(self):
-        with pytest.raises(Diverged):
+        with pytest.raises(LogDiverged):
             Journal(StoredLog({}, entries(1, 3, 1))).clear()

@@ -11,9 +11,16 @@ import pytest
 
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DataDirLocked
-from ringrift_cluster.raft.recovery import NewCluster, RecoveryRefused, finish, recover, restore, survivor
+from ringrift_cluster.raft.recovery import (
+    NewCluster,
+    RecoveryRefused,
+    finish_interrupted_recovery,
+    read_surviving_state,
+    recover_cluster,
+    restore_from_backup,
+)
 from ringrift_cluster.raft.snapshots import load
-from ringrift_cluster.raft.verify import verify
+from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.raft.loopback import Loopback, add, until
@@ -64,19 +71,19 @@ async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
 class TestRecover:
     async def test_one_of_three_voters_recovers_with_all_its_data(self, old_cluster, tmp_path):
         _, last = old_cluster
-        found = survivor(tmp_path / "b", "b")
+        found = read_surviving_state(tmp_path / "b", "b")
         assert not found.lost
         assert found.machine.index >= last
-        begun = recover(tmp_path / "b", B, found)
+        begun = recover_cluster(tmp_path / "b", B, found)
         assert begun.old_cluster_id not in ("", begun.cluster_id)
-        assert not verify(tmp_path / "b").damages
+        assert not verify_data_dir(tmp_path / "b").damages
         await serve_alone(tmp_path, "b", begun)
-        assert not verify(tmp_path / "b").damages
+        assert not verify_data_dir(tmp_path / "b").damages
 
     async def test_it_grows_back_to_three(self, tmp_path):
-        found = survivor(tmp_path / "b", "b")
+        found = read_surviving_state(tmp_path / "b", "b")
         async with Growing(tmp_path, "b") as cluster:
-            recover(tmp_path / "b", VoterInfo("b", cluster.voters["b"]), found)
+            recover_cluster(tmp_path / "b", VoterInfo("b", cluster.voters["b"]), found)
             await cluster.start()
             for name in "ac":
                 # Move the other nodes' Raft data aside, because it belongs to the old cluster.
@@ -89,14 +96,14 @@ class TestRecover:
 
     async def test_the_old_files_stay_as_they_were(self, tmp_path):
         shutil.copytree(tmp_path / "b", tmp_path / "copy")
-        begun = recover(tmp_path / "b", B, survivor(tmp_path / "b", "b"))
+        begun = recover_cluster(tmp_path / "b", B, read_surviving_state(tmp_path / "b", "b"))
         kept, copy = Path(begun.kept), tmp_path / "copy" / "raft"
         assert kept.parent == tmp_path / "b"
         assert (kept / "journal.db").read_bytes() == (copy / "journal.db").read_bytes()
 
     async def test_a_voter_of_the_old_cluster_is_not_let_in(self, old_cluster, tmp_path):
         cluster, _ = old_cluster
-        begun = recover(tmp_path / "b", B, survivor(tmp_path / "b", "b"))
+        begun = recover_cluster(tmp_path / "b", B, read_surviving_state(tmp_path / "b", "b"))
         async with Loopback(tmp_path, "abc") as mixed:
             mixed.voters = {"b": cluster.voters["b"]}
             await mixed.start("b")
@@ -114,23 +121,23 @@ class TestRecover:
         data = old.read_bytes()
         at = data.rindex(b"w15")
         old.write_bytes(data[:at] + b"W" + data[at + 1 :])
-        found = survivor(tmp_path / "b", "b")
+        found = read_surviving_state(tmp_path / "b", "b")
         assert any(mentions(message, old) for message in found.lost)
         assert set(found.machine.state.work) == {f"w{n}" for n in range(15)}
 
     async def test_a_directory_of_another_voter_or_of_a_running_node_is_refused(self, tmp_path):
-        found = survivor(tmp_path / "b", "b")
+        found = read_surviving_state(tmp_path / "b", "b")
         with pytest.raises(RecoveryRefused, match=naming("b", "--keep")):
-            survivor(tmp_path / "b", "a")
+            read_surviving_state(tmp_path / "b", "a")
         held = DataDir(tmp_path / "b").lock()
         with pytest.raises(DataDirLocked, match=naming(tmp_path / "b")):
-            recover(tmp_path / "b", B, found)
+            recover_cluster(tmp_path / "b", B, found)
         held.close()
         with pytest.raises(RecoveryRefused, match=naming(tmp_path / "nobody" / "raft")):
-            survivor(tmp_path / "nobody", "b")
+            read_surviving_state(tmp_path / "nobody", "b")
         DataDir(tmp_path / "empty").create()
         with pytest.raises(RecoveryRefused, match=naming(tmp_path / "empty")):
-            survivor(tmp_path / "empty", "b")
+            read_surviving_state(tmp_path / "empty", "b")
 
 
 class TestRestore:
@@ -146,16 +153,16 @@ class TestRestore:
     async def test_a_fresh_cluster_goes_on_from_a_backup(self, tmp_path):
         file = await self._backup(tmp_path)
         head, machine = load(file)
-        begun = restore(tmp_path / "new" / "n", VoterInfo("n", "x:1"), head, machine)
+        begun = restore_from_backup(tmp_path / "new" / "n", VoterInfo("n", "x:1"), head, machine)
         assert begun.index == head.index
         assert begun.cluster_id != head.cluster_id
         await serve_alone(tmp_path / "new", "n", begun)
-        assert not verify(tmp_path / "new" / "n").damages
+        assert not verify_data_dir(tmp_path / "new" / "n").damages
 
     async def test_a_directory_with_a_voter_is_left_alone(self, tmp_path):
         head, machine = load(await self._backup(tmp_path))
         with pytest.raises(RecoveryRefused, match=naming(tmp_path / "old" / "a" / "raft", "--data-dir")):
-            restore(tmp_path / "old" / "a", VoterInfo("a", "x:1"), head, machine)
+            restore_from_backup(tmp_path / "old" / "a", VoterInfo("a", "x:1"), head, machine)
 
 
 @pytest.mark.parametrize(
@@ -165,7 +172,7 @@ async def test_a_recovery_that_is_killed_between_its_steps_leaves_a_whole_log(
     old_cluster, tmp_path, monkeypatch, moved
 ):
     _, last = old_cluster
-    data, found = tmp_path / "b", survivor(tmp_path / "b", "b")
+    data, found = tmp_path / "b", read_surviving_state(tmp_path / "b", "b")
     rename, done = Path.rename, []
 
     def killed(path, target):
@@ -177,9 +184,9 @@ async def test_a_recovery_that_is_killed_between_its_steps_leaves_a_whole_log(
     with monkeypatch.context() as patched:
         patched.setattr(Path, "rename", killed)
         with pytest.raises(KeyboardInterrupt):
-            recover(data, B, found)
-    finish(data)
-    assert survivor(data, "b").machine.index >= last
+            recover_cluster(data, B, found)
+    finish_interrupted_recovery(data)
+    assert read_surviving_state(data, "b").machine.index >= last
 
 
 async def test_requested_snapshot_does_not_reuse_one_already_in_progress(tmp_path):

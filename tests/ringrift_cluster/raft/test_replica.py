@@ -13,9 +13,9 @@ import pytest
 from executors.storage.durable_files import sha256_of
 from ringrift_cluster.raft.errors import DataDirLocked, DiskFailed, NodeIdMismatch, PortTaken
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
-from ringrift_cluster.raft.recovery import read_offline
+from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import load
-from ringrift_cluster.raft.verify import verify
+from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Signed, encode_command
@@ -92,7 +92,7 @@ async def test_everything_acknowledged_survives_a_restart_of_all(tmp_path):
         await until(lambda: leader.counters.snapshots_written > 0, "a snapshot")
         for name in list(cluster.running):
             await cluster.stop(name)
-        assert all(not verify(tmp_path / n).damages for n in "abc")
+        assert all(not verify_data_dir(tmp_path / n).damages for n in "abc")
         await cluster.start()
         leader = await cluster.leader()
         after = await leader.read(lambda s: sorted(s.work), consistency=Consistency.LINEARIZABLE)
@@ -197,8 +197,8 @@ async def test_offline_the_same_state_is_read(tmp_path):
         placed = [await leader.propose([add(f"w{i}")]) for i in range(5)]
         await cluster.stop("a")
         chain = leader.status().chain
-        assert read_offline(tmp_path / "a").chain.hex() == chain
-        assert len(read_offline(tmp_path / "a", placed[2].index).state.work) == 3
+        assert read_state_offline(tmp_path / "a").chain.hex() == chain
+        assert len(read_state_offline(tmp_path / "a", placed[2].index).state.work) == 3
 
 
 async def test_minority_reports_unavailable_operations(tmp_path):

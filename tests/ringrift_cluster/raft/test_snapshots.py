@@ -13,7 +13,7 @@ import pytest
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import snapshot_store, snapshots
 from ringrift_cluster.raft.errors import DiskFailed
-from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchPart, OfferSnapshot, SnapshotPart
+from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchSnapshotPart, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.raft.snapshots import FETCH_GRACE_S, PRUNE_INTERVAL_S, SnapshotFile
 from statemachine import state as state_module
@@ -27,7 +27,7 @@ SMALL = RaftLimits(part_bytes=100)
 
 
 def run_jobs(voter: Guarded) -> None:
-    while (job := voter.node.take_task()) is not None:
+    while (job := voter.node.pop_background_task()) is not None:
         job.run()
         job.finish()
     voter.turn()
@@ -51,7 +51,7 @@ def offer(file: SnapshotFile, term: int = 1) -> OfferSnapshot:
 def fetch(voter: Guarded, other: Guarded, peer: str = "b", most: int = 1000) -> int:
     """Deliver snapshot parts from `other` until no more are requested. Return the number of parts."""
     for count in range(most):
-        asked = voter.take(FetchPart)
+        asked = voter.take(FetchSnapshotPart)
         if not asked:
             return count
         other.get("b", asked[0][1])
@@ -94,12 +94,12 @@ class TestAnOfferedSnapshot:
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", offer(file))
         fetch(voter, other, most=2)
-        assert voter.take(FetchPart)
+        assert voter.take(FetchSnapshotPart)
         voter.node.disconnected("b")
         voter.node.connected("b")
         voter.time.now += 1.5
         voter.get("b", offer(file))
-        ((_, asked),) = voter.take(FetchPart)
+        ((_, asked),) = voter.take(FetchSnapshotPart)
         assert asked.offset == 200
 
     def test_another_leader_can_finish_the_transfer(self, tmp_path):
@@ -107,9 +107,9 @@ class TestAnOfferedSnapshot:
         voter = Guarded(tmp_path / "c", node_id="c", voters=("a", "b", "c"))
         voter.get("b", offer(file))
         fetch(voter, other, most=2)
-        voter.take(FetchPart)
+        voter.take(FetchSnapshotPart)
         voter.get("a", offer(file, term=2))
-        ((peer, asked),) = voter.take(FetchPart)
+        ((peer, asked),) = voter.take(FetchSnapshotPart)
         assert (peer, asked.offset) == ("a", 200)
 
     def test_a_newer_file_of_the_same_leader_does_not_end_a_transfer(self, tmp_path):
@@ -119,17 +119,17 @@ class TestAnOfferedSnapshot:
         fetch(voter, other, most=2)
         newer = OfferSnapshot(1, file.index + 20, file.term, file.size_bytes, "0" * 64)
         voter.get("b", newer)
-        ((_, asked),) = voter.take(FetchPart)
+        ((_, asked),) = voter.take(FetchSnapshotPart)
         assert (asked.index, asked.offset) == (file.index, 200)
         # A lost part is requested again from the same file.
         voter.time.now += 1.5
         voter.get("b", newer)
-        ((_, asked),) = voter.take(FetchPart)
+        ((_, asked),) = voter.take(FetchSnapshotPart)
         assert (asked.index, asked.offset) == (file.index, 200)
         # The source has deleted that file, so the voter switches to the newer snapshot.
         voter.get("b", SnapshotPart(file.index, file.term, 200, b""))
         voter.get("b", newer)
-        ((_, asked),) = voter.take(FetchPart)
+        ((_, asked),) = voter.take(FetchSnapshotPart)
         assert (asked.index, asked.offset) == (newer.index, 0)
 
     def test_another_leaders_file_takes_its_place_once_the_first_leader_is_silent(self, tmp_path):
@@ -137,20 +137,20 @@ class TestAnOfferedSnapshot:
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", offer(file))
         fetch(voter, other, most=2)
-        voter.take(FetchPart)
+        voter.take(FetchSnapshotPart)
         newer = OfferSnapshot(2, file.index + 20, file.term, file.size_bytes, "0" * 64)
         voter.get("a", newer)
-        assert not voter.take(FetchPart)
+        assert not voter.take(FetchSnapshotPart)
         voter.time.now += 1.5
         voter.get("a", newer)
-        ((peer, asked),) = voter.take(FetchPart)
+        ((peer, asked),) = voter.take(FetchSnapshotPart)
         assert (peer, asked.index, asked.offset) == ("a", newer.index, 0)
 
     def test_a_bad_transfer_is_thrown_away_and_tried_again(self, tmp_path):
         other, file = source(tmp_path / "a")
         voter = Guarded(tmp_path / "c", node_id="c")
         voter.get("b", offer(file))
-        ((_, asked),) = voter.take(FetchPart)
+        ((_, asked),) = voter.take(FetchSnapshotPart)
         voter.get("b", SnapshotPart(asked.index, asked.snapshot_term, 0, bytes(100)))
         fetch(voter, other)
         run_jobs(voter)
@@ -187,7 +187,7 @@ class TestAnOfferedSnapshot:
         voter.get("b", AppendEntries(1, 25, 1, 0, entries(2, 25, 1)))
         voter.take(AppendReply)
         voter.get("b", offer(file))
-        assert not voter.take(FetchPart)
+        assert not voter.take(FetchSnapshotPart)
         assert voter.take(AppendReply) == [("b", AppendReply(1, 21, True, 25))]
         assert voter.node.journal.last_index == 25
 
@@ -197,7 +197,7 @@ class TestAnOfferedSnapshot:
         voter.get("b", AppendEntries(1, 3, 1, 0, entries(2, 25, 1)))
         voter.take(AppendReply)
         voter.get("b", offer(file))
-        assert not voter.take(FetchPart)
+        assert not voter.take(FetchSnapshotPart)
         assert voter.node.journal.last_index == 25
 
     def test_snapshot_that_became_obsolete_during_transfer_is_dropped(self, tmp_path):
@@ -217,7 +217,7 @@ class TestAnEmptyMachine:
         files: list[SnapshotFile] = []
         snapshots.request_snapshot(voter.node, 0, files.append)
         voter.turn()
-        assert voter.node.take_task() is None
+        assert voter.node.pop_background_task() is None
         voter.follow(term=1, last=3, commit=3)
         run_jobs(voter)
         assert files[0].index == 3
@@ -259,21 +259,21 @@ class TestALeaderWithACompactedLog:
         voter = self._leader(tmp_path, part_bytes=100)
         voter.get("c", AppendReply(voter.raft.term, 2, False, 1))
         given = voter.take(OfferSnapshot)[0][1]
-        voter.get("c", FetchPart(given.index, given.snapshot_term, 0))
+        voter.get("c", FetchSnapshotPart(given.index, given.snapshot_term, 0))
         for _ in range(90):
             voter.node.submit([], 5.0, lambda outcome: None)
             voter.turn()
             voter.acknowledge("b", voter.node.journal.last_index)
             run_jobs(voter)
         voter.take(SnapshotPart)
-        voter.get("c", FetchPart(given.index, given.snapshot_term, 100))
+        voter.get("c", FetchSnapshotPart(given.index, given.snapshot_term, 100))
         assert voter.take(SnapshotPart)[0][1].data
 
     def _compacts_while_c_fetches(self, voter: Guarded) -> int:
         """Return the index of the snapshot that c started to fetch."""
         voter.get("c", AppendReply(voter.raft.term, 2, False, 1))
         given = voter.take(OfferSnapshot)[0][1]
-        voter.get("c", FetchPart(given.index, given.snapshot_term, 0))
+        voter.get("c", FetchSnapshotPart(given.index, given.snapshot_term, 0))
         for _ in range(90):
             voter.node.submit([], 5.0, lambda outcome: None)
             voter.turn()
@@ -331,7 +331,7 @@ class TestWhatATurnDoesNotWaitFor:
         for last in (20, 40, 60):
             voter.follow(term=1, last=last, commit=last)
             self._written(voter)
-            job = voter.node.take_task()
+            job = voter.node.pop_background_task()
             assert job is not None
             job.run()
             job.finish()
@@ -360,7 +360,7 @@ class TestWhatATurnDoesNotWaitFor:
             assert latest is not None
             assert read_header(io.BytesIO(latest.path.read_bytes())).index == latest.index == last - 10
         state = voter.node.machine.state
-        state.copies.catch_up()
+        state.copies.apply_delayed_writes()
         assert list(state.copies.tables["work"]) == list(state.work) == [f"w{i}" for i in range(2, 51)]
 
     def test_a_file_is_synced_in_portions(self, tmp_path, monkeypatch):
@@ -382,7 +382,7 @@ class TestWhatATurnDoesNotWaitFor:
         voter.get("b", offer(file))
         fetch(voter, other)
         assert file.size_bytes not in synced
-        job = voter.node.take_task()
+        job = voter.node.pop_background_task()
         assert job is not None
         job.run()
         assert file.size_bytes in synced
@@ -412,7 +412,7 @@ class TestDisksWithoutRoom:
             # The snapshot is not retried in every turn.
             snapshots.request_snapshot(voter.node, 0, answers.append)
             assert isinstance(answers.pop(), Stale)
-            assert voter.node.take_task() is None
+            assert voter.node.pop_background_task() is None
         voter.time.now += snapshots.DISK_FULL_RETRY_S
         snapshots.request_snapshot(voter.node, 0, answers.append)
         voter.turn()

@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumLog
+from ringrift_cluster.raft.status import OUTAGE_LOG_DELAY_S, QuorumOutageLogger
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions
 
@@ -21,7 +21,7 @@ def said(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
 
 def test_quorum_loss_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    replica, log = MemoryReplica("c"), QuorumLog(0.0)
+    replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     replica.pretend(role="voter", leader_id=None, voters_heard=("c",))
     for second in range(60):
         log.poll(replica.status(), float(second))
@@ -36,7 +36,7 @@ def test_quorum_loss_and_recovery_are_each_logged_once(caplog: pytest.LogCapture
 
 
 def test_failed_election_is_distinguished_from_quorum_loss(caplog: pytest.LogCaptureFixture) -> None:
-    replica, log = MemoryReplica("c"), QuorumLog(0.0)
+    replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     replica.pretend(role="candidate", leader_id=None, voters_heard=("b", "c"))
     log.poll(replica.status(), LATE_S)
     ((_, message),) = said(caplog)
@@ -45,7 +45,7 @@ def test_failed_election_is_distinguished_from_quorum_loss(caplog: pytest.LogCap
 
 
 def test_brief_failover_is_not_reported_as_a_problem(caplog: pytest.LogCaptureFixture) -> None:
-    replica, log = MemoryReplica("c"), QuorumLog(0.0)
+    replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     for second in range(40):
         replica.pretend(role="voter", leader_id=None if second % 4 else "a", voters_heard=("a", "c"))
         log.poll(replica.status(), float(second))
@@ -53,7 +53,7 @@ def test_brief_failover_is_not_reported_as_a_problem(caplog: pytest.LogCaptureFi
 
 
 def test_leader_logs_an_unreachable_voter(caplog: pytest.LogCaptureFixture) -> None:
-    replica, log = MemoryReplica("a"), QuorumLog(0.0)
+    replica, log = MemoryReplica("a"), QuorumOutageLogger(0.0)
     for second in range(20):
         replica.pretend(voters_heard=("a", "b"))
         log.poll(replica.status(), float(second))
@@ -64,7 +64,7 @@ def test_leader_logs_an_unreachable_voter(caplog: pytest.LogCaptureFixture) -> N
 
 
 def test_joining_node_does_not_report_a_missing_leader(caplog: pytest.LogCaptureFixture) -> None:
-    replica, log = MemoryReplica("d"), QuorumLog(0.0)
+    replica, log = MemoryReplica("d"), QuorumOutageLogger(0.0)
     replica.pretend(role="learner", leader_id=None)
     log.poll(replica.status(), LATE_S)
     assert said(caplog) == []

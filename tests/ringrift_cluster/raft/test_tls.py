@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.raft.options import VoterConfig
-from ringrift_cluster.security.tls import Tls
+from ringrift_cluster.security.tls import NodeTlsContexts
 from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add, until
 from tests.support.pki import Authority
 
@@ -19,13 +19,15 @@ class Certified(Loopback):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.authority = Authority(directory / "pki")
-        self.tls = {name: Tls(self.authority.issue(name)) for name in self.voters}
+        self.tls = {name: NodeTlsContexts(self.authority.issue(name)) for name in self.voters}
 
     def config(self, name: str, *, secret: bytes | None = None) -> VoterConfig:
         tls = self.tls.get(name)
         if tls is None:
             return super().config(name, secret=None)
-        return replace(super().config(name, secret=None), server_tls=tls.link_server, client_tls=tls.link_client)
+        return replace(
+            super().config(name, secret=None), server_tls=tls.raft_server_context, client_tls=tls.raft_client_context
+        )
 
 
 async def test_certified_voters_need_no_other_secret(tmp_path: Path) -> None:
@@ -43,15 +45,15 @@ def stranger(kind: str, cluster: Certified, tmp_path: Path) -> None:
         case "none at all":
             del cluster.tls["c"]
         case "a node's":
-            cluster.tls["c"] = Tls(authority.files("c", authority.make("c", voter=False)))
+            cluster.tls["c"] = NodeTlsContexts(authority.files("c", authority.make("c", voter=False)))
         case "another voter's":
-            cluster.tls["c"] = Tls(authority.files("c", authority.make("b")))
+            cluster.tls["c"] = NodeTlsContexts(authority.files("c", authority.make("b")))
         case "another authority's":
             foreign = Authority(tmp_path / "foreign")
             files = foreign.issue("c")
             # Voter c trusts the cluster's CA, and its own CA so that it can start. The other voters must not trust c.
             foreign.ca.write_bytes(foreign.ca.read_bytes() + authority.ca.read_bytes())
-            cluster.tls["c"] = Tls(files)
+            cluster.tls["c"] = NodeTlsContexts(files)
 
 
 @pytest.mark.parametrize("kind", ["none at all", "a node's", "another voter's", "another authority's"])
@@ -84,10 +86,10 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         await cluster.start("b")
         await until(lambda: cluster.running["b"].status().ready, "b to be back under a's new certificate")
         # The voter ignores a certificate that its peers would reject, and keeps its current certificate.
-        assert not cluster.tls["a"].complaint
+        assert not cluster.tls["a"].warning_message
         refused = cluster.authority.files("a", cluster.authority.make("a", voter=False))
         cluster.tls["a"].refresh()
-        assert str(refused.cert) in cluster.tls["a"].complaint
+        assert str(refused.cert) in cluster.tls["a"].warning_message
         await cluster.stop("b")
         await cluster.start("b")
         await until(lambda: cluster.running["b"].status().ready, "b to be back under the certificate that a kept")
@@ -126,7 +128,7 @@ class Moving(Certified):
         plain = replace(Loopback.config(self, name, secret=secret), clear_too=stage == "both")
         if stage == "plain":
             return plain
-        return replace(plain, server_tls=tls.link_server, client_tls=tls.link_client)
+        return replace(plain, server_tls=tls.raft_server_context, client_tls=tls.raft_client_context)
 
     def sealed(self) -> dict[str, set[bool]]:
         """Return whether each voter's connections use TLS."""

@@ -9,20 +9,20 @@ import msgspec
 import pytest
 
 from ringrift_cluster.protocol.voters import split_address
-from ringrift_cluster.raft.handshake import Security
+from ringrift_cluster.raft.handshake import VoterAuthSettings
 from ringrift_cluster.raft.messages import (
     MAX_FRAME_BYTES,
     AppendEntries,
     ForwardProposals,
+    HandshakeResponse,
     Hello,
     Message,
     Raft,
     RequestVote,
-    Welcome,
     decode,
     encode,
 )
-from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.transport import Transport
 from tests.ringrift_cluster.raft.loopback import free_ports, until
 
@@ -38,10 +38,10 @@ class House:
     def hello(self, nonce: bytes) -> Hello:
         return Hello(1, self.name, "", "log", True, ["a", "b"], nonce)
 
-    def judge(self, hello: Hello) -> Welcome:
-        return Welcome(self.refuse, self.refuse)
+    def judge(self, hello: Hello) -> HandshakeResponse:
+        return HandshakeResponse(self.refuse, self.refuse)
 
-    def answered(self, hello: Hello, answer: Welcome) -> None:
+    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
         self.seen.append((hello.node_id, answer.reason))
 
     async def durable(self) -> None: ...
@@ -64,9 +64,9 @@ class Pair:
         voters = self.voters = {"a": f"127.0.0.1:{ports[0]}", "b": f"127.0.0.1:{ports[1]}"}
         self.port = ports[1]
         self.houses = (House("a"), House("b", refuse))
-        self.counters = (Counters(), Counters())
+        self.counters = (RaftCounters(), RaftCounters())
         self.transports = tuple(
-            Transport(house.name, voters[house.name], Security(secret), cap, counters, house)
+            Transport(house.name, voters[house.name], VoterAuthSettings(secret), cap, counters, house)
             for house, secret, counters in zip(self.houses, secrets, self.counters, strict=True)
         )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.relay.protocol import ALLOWED_REQUESTS, allowed_request
+from ringrift_cluster.relay.protocol import ALLOWED_REQUESTS, find_allowed_route
 from statemachine.types import Scope
 from tests.support import endpoints
 
@@ -25,7 +25,7 @@ def test_no_other_endpoint_can_be_asked_through_a_channel() -> None:
         for part in template.split("/"):
             if part.startswith("{"):
                 path = path.replace(part, names.get(part[1:-1], "x"))
-        found = allowed_request(method, path)
+        found = find_allowed_route(method, path)
         assert (found is not None) == ((method, template) in passing), (method, path)
 
 
@@ -45,4 +45,4 @@ def test_no_other_endpoint_can_be_asked_through_a_channel() -> None:
     ],
 )
 def test_request_that_only_resembles_an_allowed_route_is_rejected(method: str, path: str) -> None:
-    assert allowed_request(method, path) is None
+    assert find_allowed_route(method, path) is None

@@ -36,9 +36,9 @@ async def test_channel_targets_a_voter_regardless_of_the_feed_source(source: str
         voters.update_addresses(URLS)
         channel = TunnelClient("f1", voters, http, nobody)
         voters.source = source
-        assert channel._choose() in URLS
+        assert channel._choose_voter() in URLS
         for voters.source in URLS:
-            assert channel._choose() == voters.source
+            assert channel._choose_voter() == voters.source
 
 
 async def test_failed_voter_is_retried_after_all_others_or_after_a_delay() -> None:
@@ -48,12 +48,12 @@ async def test_failed_voter_is_retried_after_all_others_or_after_a_delay() -> No
         voters.source = "a"
         channel = TunnelClient("f1", voters, http, nobody, clock=lambda: now)
         channel._failed_at["a"] = now
-        assert channel._choose() == "b"
+        assert channel._choose_voter() == "b"
         now += 1.0
         channel._failed_at["b"] = now
-        assert channel._choose() == "a"
+        assert channel._choose_voter() == "a"
         now += client.FAILED_VOTER_COOLDOWN_S
-        assert channel._choose() == "a"
+        assert channel._choose_voter() == "a"
 
 
 async def test_client_pauses_each_time_it_switches_voters(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,12 +14,12 @@ from ringrift_cluster.relay.protocol import (
     KEEPALIVE_FRAME,
     MAX_BODY_BYTES,
     MAX_FRAME_BYTES,
-    AnswerHead,
     ChannelDecoder,
     RelayedCaller,
+    ResponseHead,
     TunnelRequest,
-    decode_head,
     decode_request,
+    decode_response_head,
     encode_frame,
     encode_message,
 )
@@ -59,10 +59,10 @@ def test_a_frame_that_says_it_is_too_long_is_refused_before_its_bytes_come() -> 
 
 def test_request_and_response_head_round_trip() -> None:
     (ask, head, beat) = ChannelDecoder().feed(
-        encode_message(ASK) + encode_message(AnswerHead(404, "application/problem+json")) + KEEPALIVE_FRAME
+        encode_message(ASK) + encode_message(ResponseHead(404, "application/problem+json")) + KEEPALIVE_FRAME
     )
     assert decode_request(ask) == ASK
-    assert decode_head(head) == AnswerHead(404, "application/problem+json")
+    assert decode_response_head(head) == ResponseHead(404, "application/problem+json")
     assert beat == b""
 
 
@@ -99,4 +99,4 @@ def test_malformed_request_is_refused(hostile: bytes) -> None:
 )
 def test_a_head_that_could_mislead_a_caller_is_refused(status: object, media_type: str) -> None:
     with pytest.raises(BrokenFrame):
-        decode_head(msgspec.msgpack.encode([status, media_type]))
+        decode_response_head(msgspec.msgpack.encode([status, media_type]))

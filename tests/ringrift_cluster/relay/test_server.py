@@ -13,9 +13,9 @@ from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.relay import server
 from ringrift_cluster.relay.protocol import (
     KEEPALIVE_FRAME,
-    AnswerHead,
     ChannelDecoder,
     RelayedCaller,
+    ResponseHead,
     TunnelRequest,
     decode_request,
     encode_frame,
@@ -68,9 +68,9 @@ async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"he") + KEEPALIVE_FRAME)
+    node.says(encode_message(ResponseHead(200, "text/plain")) + encode_frame(b"he") + KEEPALIVE_FRAME)
     answer = await asking
-    assert answer.head == AnswerHead(200, "text/plain")
+    assert answer.head == ResponseHead(200, "text/plain")
     assert tunnel.metrics() == {"relay_channels": 1, "relay_requests_open": 1, "relay_requests_total": 1}
     node.says(encode_frame(b"llo"), more=False)
     assert await collected(answer.pieces) == b"hello"
@@ -85,7 +85,7 @@ async def test_caller_disconnect_cancels_the_nodes_response(tunnel: TunnelServer
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(encode_message(AnswerHead(200, "text/plain")))
+    node.says(encode_message(ResponseHead(200, "text/plain")))
     (await asking).leave()
     assert await asyncio.wait_for(taking, 5) is True
     assert not tunnel.open_requests
@@ -184,7 +184,7 @@ async def test_response_head_may_follow_heartbeats(tunnel: TunnelServer) -> None
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(KEEPALIVE_FRAME + KEEPALIVE_FRAME)
-    node.says(KEEPALIVE_FRAME + encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"late"), more=False)
+    node.says(KEEPALIVE_FRAME + encode_message(ResponseHead(200, "text/plain")) + encode_frame(b"late"), more=False)
     answer = await asking
     assert await collected(answer.pieces) == b"late"
     answer.leave()
@@ -198,7 +198,7 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
     assert await node.take(ask.id, "n2") is False
     assert await node.take("ffff") is False
     taking = asyncio.create_task(node.take(ask.id))
-    node.says(encode_message(AnswerHead(200, "text/plain")), more=False)
+    node.says(encode_message(ResponseHead(200, "text/plain")), more=False)
     answer = await asking
     assert await node.take(ask.id) is False, "it is answered already"
     answer.leave()
@@ -206,7 +206,7 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
 
 
 @pytest.mark.parametrize(
-    "hostile", [b"\xff" * 8, encode_frame(b"garbage"), encode_message(AnswerHead(200, "text/plain"))[:-1]]
+    "hostile", [b"\xff" * 8, encode_frame(b"garbage"), encode_message(ResponseHead(200, "text/plain"))[:-1]]
 )
 async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostile: bytes) -> None:
     node = Node(tunnel)
@@ -229,7 +229,7 @@ async def test_truncated_response_does_not_appear_complete(
     ask = await node.asked()
     good = True
     taking = asyncio.create_task(tunnel.receive_response(ask.id, "n1", node.body.get, lambda: good))
-    node.says(encode_message(AnswerHead(200, "text/plain")) + encode_frame(b"half"))
+    node.says(encode_message(ResponseHead(200, "text/plain")) + encode_frame(b"half"))
     answer = await asking
     monkeypatch.setattr(server, "IDLE_TIMEOUT_S", 0.01)
     match end:

@@ -12,7 +12,7 @@ import pytest
 
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.replication.follower_replica import FollowerReplica
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 
 #: the cost of one iteration of the loop, so that a loop that never sleeps still reaches its timers
 ITERATION_S = 1e-5
@@ -57,6 +57,6 @@ class IdleTimeLoop(asyncio.SelectorEventLoop):
 def anyio_backend(monkeypatch: pytest.MonkeyPatch) -> tuple[str, dict[str, Any]]:
     """Make the idle time the clock of the loop and the default clock of both ends of the feed."""
     selector = IdleTimeSelector()
-    for component in (FeedApp, FollowerReplica, VoterConnection):
+    for component in (ReplicationApp, FollowerReplica, VoterConnection):
         monkeypatch.setitem(component.__init__.__kwdefaults__, "clock", lambda: selector.now)
     return "asyncio", {"loop_factory": lambda: IdleTimeLoop(selector)}

@@ -16,7 +16,7 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.machine import StateMachine
 from statemachine.replica import Consistency, Halted, ReadOnly, Stale
-from statemachine.snapshot_format import freeze, header, read_header, write
+from statemachine.snapshot_format import build_header, freeze_state, read_header, write
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
 from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
@@ -32,8 +32,8 @@ def _flipped(data: bytes, at: int) -> bytes:
 def _of_another_cluster(_: bytes) -> bytes:
     machine, out = StateMachine(), io.BytesIO()
     machine.apply(1, 1, encode_entry(1, 0, [item("foreign")]))
-    frozen = freeze(machine)
-    write(frozen, header(frozen, "another", ("a",)), out)
+    frozen = freeze_state(machine)
+    write(frozen, build_header(frozen, "another", ("a",)), out)
     return out.getvalue()
 
 

@@ -21,7 +21,7 @@ from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.session import Answer, Next, Open
 from ringrift_cluster.connections.voters import MAX_RESPONSE_BYTES
 from ringrift_cluster.replication import protocol, voter_client
-from ringrift_cluster.replication.voter_client import PositionRefused, ReceivedBatch, VoterClient, VoterFailed
+from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterClient, VoterFailed
 from statemachine import replica as rp
 from tests.support.messages import naming
 
@@ -73,7 +73,7 @@ CALLS: dict[str, Callable[[VoterClient], Any]] = {
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_invalid_voter_response_raises_a_descriptive_error(call: Any, body: bytes, status: int) -> None:
     voters = asking(lambda request: httpx.Response(status, stream=httpx.ByteStream(body)))
-    with pytest.raises((VoterFailed, PositionRefused, rp.ReplicaError)):
+    with pytest.raises((VoterFailed, LogPositionRefused, rp.ReplicaError)):
         asyncio.run(call(voters))
 
 
@@ -87,7 +87,7 @@ def test_endless_response_is_aborted(call: Any) -> None:
 @pytest.mark.parametrize("status", [400, 409, 503])
 def test_endless_error_response_is_aborted(status: int) -> None:
     voters = asking(lambda request: httpx.Response(status, content=endless()))
-    with pytest.raises((VoterFailed, PositionRefused)):
+    with pytest.raises((VoterFailed, LogPositionRefused)):
         asyncio.run(streamed(voters))
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.replication.follower_replica import FollowerReplica
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.errors import Done
 from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, caller_authorization
 from statemachine.types import Beat
@@ -121,7 +121,7 @@ async def test_a_follower_feeds_another_follower(tmp_path: Path) -> None:
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f1") as first, cluster.http() as http:
         await caught_up(first, cluster)
-        cluster.net.add("f1", FeedApp(first, beat_s=0.05))
+        cluster.net.add("f1", ReplicationApp(first, beat_s=0.05))
         second_config = replace(config(cluster, tmp_path / "f2"), node_id="f2", voters={"f1": "http://f1:8770"})
         second = await FollowerReplica.start(second_config, http)
         try:

@@ -12,8 +12,8 @@ from pathlib import Path
 import httpx
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.server import http_server
-from ringrift_cluster.connections.limits import ConnectionLimits, Connections
+from ringrift_cluster.api.server import create_http_server
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker
 from ringrift_cluster.replication import protocol
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
@@ -30,7 +30,7 @@ async def served(services: Services, limits: ConnectionLimits = ConnectionLimits
     # Use a small send buffer so that unread data accumulates in the process instead of the kernel.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     listener.bind(("127.0.0.1", 0))
-    server = http_server(services, Connections(limits), None)
+    server = create_http_server(services, ConnectionTracker(limits), None)
     task = asyncio.create_task(server.serve(sockets=[listener]))
     await eventually(lambda: server.started)
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, Awaited, awaited
+from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, BlockedResult, result_blocked_by
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
@@ -46,7 +46,7 @@ def until_trained(fleet: Fleet) -> str:
         for job in fleet.live():
             fleet.finish(job)
             if job.work_type == "training":
-                return queries.candidates(fleet.state, KEY)[0]
+                return queries.candidate_digests(fleet.state, KEY)[0]
         fleet.beat()
 
 
@@ -89,7 +89,7 @@ def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> No
     started = []
     for _ in range(3):  # The second model is a champion that needs a regression check and a rating.
         until_trained(fleet)
-        while queries.candidates(fleet.state, KEY):
+        while queries.candidate_digests(fleet.state, KEY):
             settle(fleet)
             (job,) = fleet.live()
             started.append(job)
@@ -153,7 +153,7 @@ def test_dependents_of_an_item_are_derived_from_inputs_and_config() -> None:
     candidate = until_trained(fleet)
     settle(fleet)
     state = fleet.state
-    champion = Input("a", queries.champion(state, KEY))
+    champion = Input("a", queries.champion_digest(state, KEY))
     fleet.apply(
         AddWork("match", "evaluation", KEY, inputs=(champion, Input("b", candidate))),
         AddWork("rating", "evaluation", KEY, inputs=(champion,)),
@@ -162,9 +162,9 @@ def test_dependents_of_an_item_are_derived_from_inputs_and_config() -> None:
         AddWork("mine", "export", KEY),
         AddWork("theirs", "selfplay", "unknown"),
     )
-    found = {name: awaited(state, row) for name, row in state.work.items()}
-    assert found["match"] is Awaited.VERDICT
-    assert found[f"training-{KEY}-g9-0-export"] is Awaited.MODEL
-    assert found["games"] is Awaited.TRAINING
-    assert found["rating"] is Awaited.RATING
-    assert found["mine"] is found["theirs"] is Awaited.NOTHING
+    found = {name: result_blocked_by(state, row) for name, row in state.work.items()}
+    assert found["match"] is BlockedResult.VERDICT
+    assert found[f"training-{KEY}-g9-0-export"] is BlockedResult.MODEL
+    assert found["games"] is BlockedResult.TRAINING
+    assert found["rating"] is BlockedResult.RATING
+    assert found["mine"] is found["theirs"] is BlockedResult.NOTHING

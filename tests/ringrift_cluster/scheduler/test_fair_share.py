@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_terms, elo_gain
+from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_priorities, elo_gain
 from ringrift_cluster.scheduler.fair_share import (
-    Balance,
-    Priority,
-    RunningUsage,
+    ConfigPriority,
+    FairShareBalance,
+    RunningJobUsage,
     ShareTracker,
+    config_priorities,
     config_shares,
-    priorities,
 )
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
@@ -54,7 +54,7 @@ def two_configs(**more: object) -> Cluster:
 def test_the_curriculum_follows_the_elo_of_a_gpu_hour_as_far_as_that_is_certain(
     known: dict[str, LearningProgress], terms: dict[str, float]
 ) -> None:
-    assert curriculum_terms(known) == terms
+    assert curriculum_priorities(known) == terms
 
 
 def test_a_result_says_how_much_stronger_a_model_is_and_how_sure_that_is() -> None:
@@ -67,25 +67,25 @@ def test_a_result_says_how_much_stronger_a_model_is_and_how_sure_that_is() -> No
 
 def test_terms_are_shown_one_by_one_and_bounded() -> None:
     cluster = two_configs(weight=7, boost=6)
-    found = priorities(cluster.state, {CONFIG: LearningProgress(elo=900), "hex8_2p": LearningProgress(elo=-50)})
-    assert found[CONFIG] == Priority(weight=7, elo=3, curriculum=0, boost=6, starvation=0)
-    assert found["hex8_2p"] == Priority(weight=10, elo=0, curriculum=0, boost=0, starvation=0)
+    found = config_priorities(cluster.state, {CONFIG: LearningProgress(elo=900), "hex8_2p": LearningProgress(elo=-50)})
+    assert found[CONFIG] == ConfigPriority(weight=7, elo=3, curriculum=0, boost=6, starvation=0)
+    assert found["hex8_2p"] == ConfigPriority(weight=10, elo=0, curriculum=0, boost=0, starvation=0)
 
 
 def test_a_config_whose_selfplay_stands_still_rises() -> None:
     cluster = two_configs()
     cluster.do(item("w"), bound("w", "a"), started("w"), completed("w"))
-    assert priorities(cluster.state)[CONFIG].starvation == 0
+    assert config_priorities(cluster.state)[CONFIG].starvation == 0
     cluster.after(24 * MINUTE, beating=("a",))
-    assert priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
+    assert config_priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
     cluster.do(item("v"), bound("v", "a"))
-    assert priorities(cluster.state)[CONFIG].starvation == 0
+    assert config_priorities(cluster.state)[CONFIG].starvation == 0
 
 
 def test_every_config_has_a_quarter_of_the_mean_at_least() -> None:
-    given_parts = config_shares({"a": Priority(1000, 0, 0, 0, 0), "b": Priority(0, 0, -2, 0, 0)})
+    given_parts = config_shares({"a": ConfigPriority(1000, 0, 0, 0, 0), "b": ConfigPriority(0, 0, -2, 0, 0)})
     assert given_parts == {"a": 1000, "b": 125}
-    assert config_shares({"a": Priority(0, 0, 0, 0, 0)}) == {"a": 1}
+    assert config_shares({"a": ConfigPriority(0, 0, 0, 0, 0)}) == {"a": 1}
 
 
 def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
@@ -94,7 +94,7 @@ def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
     assert not claims.is_over("a"), "nobody else wants any"
     claims.use("b", 0)
     assert claims.wanted("a") == 0.75
-    assert claims.fair("a") == 45 * MINUTE
+    assert claims.fair_usage("a") == 45 * MINUTE
     assert claims.is_over("a")
     claims.use("b", 12 * MINUTE)
     assert not claims.is_over("a")
@@ -103,7 +103,7 @@ def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
 def test_gpus_and_cpu_slots_are_shared_separately() -> None:
     cluster = two_configs()
     cluster.do(item("w"), bound("w", "a"))
-    balance = Balance(cluster.state, RunningUsage(cluster.state.jobs.values()))
+    balance = FairShareBalance(cluster.state, RunningJobUsage(cluster.state.jobs.values()))
     assert balance.types[False].used == {"selfplay": 10 * MINUTE}
     assert balance.types[True].used == {}
 
@@ -117,7 +117,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     cluster.do(item("search-0", "search", ""), bound("search-0", "a"), started("search-0"))
     cluster.after(1_000).do(completed("search-0"))
     cluster.do(item("more", "export"), item("others", "export", "hex8_2p"), item("search-1", "search", ""))
-    balance = Balance(cluster.state, RunningUsage())
+    balance = FairShareBalance(cluster.state, RunningJobUsage())
     rows = [cluster.state.work[name] for name in ("more", "others", "search-1")]
     assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.scheduler.gpu_sharing import MEASUREMENT_TTL_MS, gpu_speeds, max_jobs_per_gpu, target_jobs
+from ringrift_cluster.scheduler.gpu_sharing import (
+    MEASUREMENT_TTL_MS,
+    gpu_speeds,
+    max_jobs_per_gpu,
+    target_jobs_per_node,
+)
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import as_known_at
 from statemachine.schema.figures import Speed, speed_key
@@ -71,11 +76,11 @@ def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -
 def test_a_node_has_as_many_jobs_as_its_gpus_hold_and_gain_from() -> None:
     cluster = measured(100, 80, 30)
     cluster.do(node("cpu", slots=6), node("a", gpus=2))
-    assert target_jobs(cluster.state, Needs(cpu_slots=2)) == {"cpu": 3, "a": 2}
-    assert target_jobs(cluster.state, Needs(gpus=1, vram_bytes=4 * GIB)) == {"a": 2}
+    assert target_jobs_per_node(cluster.state, Needs(cpu_slots=2)) == {"cpu": 3, "a": 2}
+    assert target_jobs_per_node(cluster.state, Needs(gpus=1, vram_bytes=4 * GIB)) == {"a": 2}
     cluster.state.speeds.update({key.replace(CARD, "L4"): r for key, r in cluster.state.speeds.items()})
-    assert target_jobs(cluster.state, Needs(gpus=1)) == {"a": 2}
-    assert target_jobs(cluster.state, Needs(gpus=1, vram_bytes=GIB, ram_bytes=64 * GIB)) == {"a": 1}
+    assert target_jobs_per_node(cluster.state, Needs(gpus=1)) == {"a": 2}
+    assert target_jobs_per_node(cluster.state, Needs(gpus=1, vram_bytes=GIB, ram_bytes=64 * GIB)) == {"a": 1}
 
 
 @pytest.mark.parametrize(
@@ -85,7 +90,7 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     configs: int, played: int, jobs: int, most: int
 ) -> None:
     cluster = given(RaiseFeatureLevel(2))
-    config = settings_profiles.fleet()["config/hex8_2p"]
+    config = settings_profiles.fleet_profile()["config/hex8_2p"]
     for number in range(configs):
         cluster.do(setting(f"config/c{number}", as_known_at(config, 2)))
     for number in range(played):

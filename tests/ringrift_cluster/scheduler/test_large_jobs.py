@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESHOLD_MS, place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
@@ -116,7 +116,7 @@ def test_a_reservation_leaves_other_resources_free_and_is_explained():
     cluster = busy(SLOT)
     cluster.do(item("large", "task", needs=Needs(cpu_slots=2), priority=200), completed("s0"))
     assert place_work(cluster.state) == []
-    reasons, work = Reasons(cluster.state), cluster.state.work
+    reasons, work = SchedulingExplainer(cluster.state), cluster.state.work
     large, small, idle = (
         reasons.explain_item(work["large"]),
         reasons.explain_item(work["s4"]),

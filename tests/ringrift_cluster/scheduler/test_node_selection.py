@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
-from ringrift_cluster.scheduler.gpu_affinity import board_size_class, suitable_gpus
+from ringrift_cluster.scheduler.gpu_affinity import board_size_class, gpu_ranges_by_board
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.queue_order import QueueHeads
@@ -155,7 +155,7 @@ def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
 def test_each_board_size_gets_gpus_in_proportion_to_its_config_weights(
     weights: dict[str, int], powers: dict[int, int]
 ) -> None:
-    found = suitable_gpus(weights, powers)
+    found = gpu_ranges_by_board(weights, powers)
     sizes = {board_size_class(config) for config in weights}
     assert set(found) == (sizes if len(sizes) > 1 and any(powers.values()) else set())
     ordered = [found[size] for size in sorted(found)]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.health.suspect_probes import suspects
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.controllers.health.suspect_probes import suspects_to_probe
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler import node_selection, placement
-from ringrift_cluster.scheduler.gpu_performance import gpu_power
+from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, VouchForPeer
@@ -168,7 +168,7 @@ def test_a_job_for_two_gpus_gets_no_mig_instances(fleet: Fleet, work_type: str) 
     join(fleet, "a", gpus=(*parts, whole[0]))
     add(fleet, "two", work_type=work_type, needs=Needs(gpus=2))
     assert placements(fleet) == []
-    (reason,) = Reasons(fleet.state).explain_item(fleet.state.work["two"]).reasons
+    (reason,) = SchedulingExplainer(fleet.state).explain_item(fleet.state.work["two"]).reasons
     assert (reason.code, "MIG" in reason.detail) == ("gpu", True)
     join(fleet, "b", gpus=(*parts, *whole))
     (command,) = place_work(fleet.state)
@@ -221,7 +221,7 @@ def test_an_item_without_a_template_is_left_for_a_worker_that_claims_it(fleet: F
     [("NVIDIA GH200 480GB", 2000), ("NVIDIA H200", 2500), ("NVIDIA GeForce RTX 4090", 330), ("something", 10)],
 )
 def test_a_gh200_is_not_taken_for_an_h200(name: str, power: int) -> None:
-    assert gpu_power(name) == power
+    assert relative_gpu_power(name) == power
 
 
 def test_a_suspect_that_answers_a_probe_is_vouched_for_and_does_not_die(fleet: Fleet) -> None:
@@ -229,7 +229,7 @@ def test_a_suspect_that_answers_a_probe_is_vouched_for_and_does_not_die(fleet: F
     seen = False
     for _ in range(40):
         fleet.apply(step_ms=2_000)
-        found = suspects(fleet.state, "leader")
+        found = suspects_to_probe(fleet.state, "leader")
         seen = seen or bool(found)
         fleet.apply(*(VouchForPeer(one.peer, one.incarnation, "leader") for one in found))
     assert seen

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from ringrift_cluster.scheduler.fair_share import Balance, RunningUsage
+from ringrift_cluster.scheduler.fair_share import FairShareBalance, RunningJobUsage
 from ringrift_cluster.scheduler.node_selection import placeholder_job
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands.work import AddWork
@@ -28,24 +28,24 @@ def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_befor
         fleet.apply(AddWork(f"w{number}", kind, rng.choice(names), priority, "selfplay", needs=needs))
     state = fleet.state
     queues = [[state.work[name] for _, _, name in group.queue] for _, _, group in state.index.groups()]
-    balance = Balance(state, RunningUsage(), {name: rng.uniform(1, 20) for name in names})
+    balance = FairShareBalance(state, RunningJobUsage(), {name: rng.uniform(1, 20) for name in names})
     turns = QueueHeads(balance)
     heads = dict(enumerate(queue.pop(0) for queue in queues))
     for number, row in heads.items():
-        turns.add(number, row, on_gpu=state.needs_of(row.spec).gpus > 0)
+        turns.add(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
     for _ in range(250):
-        urgency = {n: balance.urgency(row, on_gpu=state.needs_of(row.spec).gpus > 0) for n, row in heads.items()}
+        urgency = {n: balance.urgency(row, on_gpu=state.resource_needs(row.spec).gpus > 0) for n, row in heads.items()}
         turn = turns.take()
         assert turn is not None
         number, row = turn
         assert row is heads.pop(number)
         assert urgency[number][:-1] == pytest.approx(min(urgency.values())[:-1])
         if rng.random() < 0.8:
-            needs = state.needs_of(row.spec)
+            needs = state.resource_needs(row.spec)
             balance.add(placeholder_job(state, row, "a", ("GPU-1",) * needs.gpus))
         if queues[number]:
             row = heads[number] = queues[number].pop(0)
-            turns.add(number, row, on_gpu=state.needs_of(row.spec).gpus > 0)
+            turns.add(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
         if not heads:
             assert turns.take() is None
             break

@@ -18,13 +18,20 @@ import pytest
 from ringrift_cluster.security.certs import (
     CertificateError,
     KeyPair,
-    identity,
     issue,
     make_authority,
     make_browser_authority,
+    node_identity_from_uris,
     read_certificate,
 )
-from ringrift_cluster.security.tls import Tls, TlsError, TlsFiles, client_context, expiry_warning, peer_identity
+from ringrift_cluster.security.tls import (
+    NodeTlsContexts,
+    TlsError,
+    TlsFiles,
+    client_context,
+    expiry_warning,
+    peer_identity,
+)
 from tests.support.pki import Authority
 
 NOW = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
@@ -52,9 +59,9 @@ def test_a_certificate_names_its_node_its_role_and_its_hosts(node_id: str, voter
 
 
 def test_a_certificate_that_names_two_nodes_names_none() -> None:
-    assert identity(["urn:ringrift:voter:a"]) == ("a", True)
-    assert identity(["urn:ringrift:voter:a", "urn:ringrift:node:b"]) is None
-    assert identity(["https://a"]) is None
+    assert node_identity_from_uris(["urn:ringrift:voter:a"]) == ("a", True)
+    assert node_identity_from_uris(["urn:ringrift:voter:a", "urn:ringrift:node:b"]) is None
+    assert node_identity_from_uris(["https://a"]) is None
 
 
 def test_invalid_certificate_requests_give_a_clear_error() -> None:
@@ -127,7 +134,7 @@ def test_mismatched_tls_files_are_reported(authority: Authority, tmp_path: Path)
         (TlsFiles(good.ca, tmp_path / "none", good.key), tmp_path / "none"),
     ):
         with pytest.raises(TlsError, match=re.escape(str(path))):
-            Tls(files)
+            NodeTlsContexts(files)
 
 
 def test_tls_files_in_another_format_are_reported_with_the_format(authority: Authority, tmp_path: Path) -> None:
@@ -142,24 +149,24 @@ def test_tls_files_in_another_format_are_reported_with_the_format(authority: Aut
     for said, form in forms.items():
         saved.write_bytes(form(good.cert.read_bytes()))
         with pytest.raises(TlsError, match=f"{saved}.*({said})"):
-            Tls(TlsFiles(good.ca, saved, good.key))
+            NodeTlsContexts(TlsFiles(good.ca, saved, good.key))
         with pytest.raises(TlsError, match=f"{saved}.*({said})"):
-            Tls(TlsFiles(saved))
+            NodeTlsContexts(TlsFiles(saved))
 
 
 def test_a_client_needs_the_authority_alone(authority: Authority) -> None:
-    only = Tls(TlsFiles(authority.ca))
+    only = NodeTlsContexts(TlsFiles(authority.ca))
     assert (only.http_server, only.metrics()) == (None, {"tls_revoked_certificates": 0})
     only.refresh()
 
 
 def test_old_protocols_are_not_spoken(authority: Authority) -> None:
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     assert tls.http_server is not None
-    contexts = (tls.http_server.now, tls.http_client.now, tls.link_server(), tls.link_client())
+    contexts = (tls.http_server.now, tls.http_client.now, tls.raft_server_context(), tls.raft_client_context())
     assert {context.minimum_version for context in contexts} == {ssl.TLSVersion.TLSv1_3}
-    assert tls.link_server().verify_mode is ssl.CERT_REQUIRED
-    assert (tls.link_client().verify_mode, tls.http_client.now.check_hostname) == (ssl.CERT_REQUIRED, True)
+    assert tls.raft_server_context().verify_mode is ssl.CERT_REQUIRED
+    assert (tls.raft_client_context().verify_mode, tls.http_client.now.check_hostname) == (ssl.CERT_REQUIRED, True)
 
 
 @asynccontextmanager
@@ -190,7 +197,7 @@ def serial(writer: asyncio.StreamWriter) -> str:
 
 
 async def test_a_new_certificate_serves_new_connections_and_old_ones_go_on(authority: Authority) -> None:
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     assert tls.http_server is not None
     client = client_context(authority.ca)
     async with echoing(tls.http_server) as port:
@@ -211,21 +218,21 @@ def test_certificate_and_key_are_reloaded_only_as_a_matching_pair(
 ) -> None:
     caplog.set_level(logging.INFO, "ringrift.tls")
     files = authority.issue("v1")
-    tls = Tls(files)
+    tls = NodeTlsContexts(files)
     before = tls.facts
-    links = tls.link_server()
+    links = tls.raft_server_context()
     fresh = authority.make("v1")
     assert files.cert is not None
     assert files.key is not None
     files.cert.write_bytes(fresh.cert)
     tls.refresh()
     tls.refresh()
-    assert (tls.facts, tls.link_server()) == (before, links)
+    assert (tls.facts, tls.raft_server_context()) == (before, links)
     assert caplog.text.count("event=tls_not_renewed") == 1
     files.key.write_bytes(fresh.key)
     tls.refresh()
     assert tls.facts != before
-    assert tls.link_server() is not links
+    assert tls.raft_server_context() is not links
     assert "event=tls_renewed" in caplog.text
 
 
@@ -234,7 +241,7 @@ async def test_a_replaced_file_is_noticed_without_a_signal(
 ) -> None:
     monkeypatch.setattr("ringrift_cluster.security.tls.RELOAD_INTERVAL_S", 0.01)
 
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     before = tls.facts
     watching = asyncio.create_task(tls.watch())
     authority.issue("v1")
@@ -245,9 +252,9 @@ async def test_a_replaced_file_is_noticed_without_a_signal(
 
 
 async def test_added_ca_is_trusted_immediately(authority: Authority, tmp_path: Path) -> None:
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     other = Authority(tmp_path / "other")
-    newer = Tls(other.issue("v2"))
+    newer = NodeTlsContexts(other.issue("v2"))
     assert newer.http_server is not None
     async with echoing(newer.http_server) as port:
         with pytest.raises(ssl.SSLCertVerificationError):
@@ -261,10 +268,10 @@ async def test_added_ca_is_trusted_immediately(authority: Authority, tmp_path: P
 
 async def test_removed_ca_is_no_longer_trusted(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other")
-    newer = Tls(other.issue("v2"))
+    newer = NodeTlsContexts(other.issue("v2"))
     assert newer.http_server is not None
     authority.ca.write_bytes(authority.pair.cert + other.pair.cert)
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     async with echoing(newer.http_server) as port:
         both = await opened(port, tls.http_client)
         assert await answers(*both)
@@ -277,7 +284,7 @@ async def test_removed_ca_is_no_longer_trusted(authority: Authority, tmp_path: P
 
 def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path / "stranger")
-    tls = Tls(authority.issue("v1"))
+    tls = NodeTlsContexts(authority.issue("v1"))
     before = tls.facts
     for pair, valid in (
         (authority.make("v2"), True),
@@ -288,27 +295,27 @@ def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority,
         files = authority.files("v1", pair)
         tls.refresh()
         assert tls.facts == before
-        assert str(files.cert) in tls.complaint
+        assert str(files.cert) in tls.warning_message
         if valid:
-            assert Tls(files).complaint == "", "only the change of identity is refused"
+            assert NodeTlsContexts(files).warning_message == "", "only the change of identity is refused"
         else:
             with pytest.raises(TlsError) as refusal:
-                Tls(files)
-            assert str(refusal.value) in tls.complaint
+                NodeTlsContexts(files)
+            assert str(refusal.value) in tls.warning_message
     authority.issue("v1")
     tls.refresh()
-    assert tls.complaint == ""
+    assert tls.warning_message == ""
     assert tls.facts != before
 
 
 def test_expiring_certificate_causes_a_warning(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
-    tls = Tls(authority.files("v1", authority.make("v1", days=30, age=25)))
+    tls = NodeTlsContexts(authority.files("v1", authority.make("v1", days=30, age=25)))
     assert "event=tls_ends_soon" in caplog.text
     assert 4 * 86_400 < tls.metrics()["tls_certificate_left_seconds"] <= 5 * 86_400
-    assert "ringrift-node certs renew v1" in tls.complaint
+    assert "ringrift-node certs renew v1" in tls.warning_message
     authority.issue("v1")
     tls.refresh()
-    assert tls.complaint == ""
+    assert tls.warning_message == ""
 
 
 def test_running_node_warns_three_weeks_before_certificate_expiry() -> None:
@@ -329,7 +336,7 @@ def test_short_lived_certificate_warns_in_its_last_third() -> None:
 
 
 async def test_revoked_certificate_is_rejected_and_its_connections_close(authority: Authority) -> None:
-    tls, client = Tls(authority.issue("v1")), Tls(authority.issue("v2"))
+    tls, client = NodeTlsContexts(authority.issue("v1")), NodeTlsContexts(authority.issue("v2"))
     assert tls.http_server is not None
     async with echoing(tls.http_server) as port:
         old = await opened(port, client.http_client)
@@ -343,10 +350,10 @@ async def test_revoked_certificate_is_rejected_and_its_connections_close(authori
             await opened(port, client.http_client)
         # A renewed certificate is accepted again.
         tls.refresh()
-        assert "ringrift-node certs renew" in tls.complaint
+        assert "ringrift-node certs renew" in tls.warning_message
         authority.issue("v1")
         tls.refresh()
-        assert tls.complaint == ""
+        assert tls.warning_message == ""
         fresh = await opened(port, client.http_client)
         assert await answers(*fresh)
         fresh[1].transport.abort()
@@ -364,7 +371,7 @@ def test_http_clients_treat_a_revoked_server_as_unreachable(authority: Authority
 
         def log_message(self, *args: object) -> None: ...
 
-    tls, client = Tls(authority.issue("v1")), Tls(authority.issue("v2"))
+    tls, client = NodeTlsContexts(authority.issue("v1")), NodeTlsContexts(authority.issue("v2"))
     assert tls.http_server is not None
     server = ThreadingHTTPServer(("127.0.0.1", 0), Answer)
     server.socket = tls.http_server.now.wrap_socket(server.socket, server_side=True)
@@ -396,7 +403,7 @@ def test_http_clients_treat_a_revoked_server_as_unreachable(authority: Authority
 
 
 def test_older_forged_or_missing_crl_does_not_replace_a_newer_one(authority: Authority, tmp_path: Path) -> None:
-    tls, crl = Tls(authority.issue("v1")), authority.directory / "ca.crl"
+    tls, crl = NodeTlsContexts(authority.issue("v1")), authority.directory / "ca.crl"
     authority.issue("v2")
     older = authority.revoke("v2")
     authority.issue("v2")
@@ -417,12 +424,12 @@ def test_older_forged_or_missing_crl_does_not_replace_a_newer_one(authority: Aut
         else:
             crl.write_bytes(text)
         tls.refresh()
-        assert str(crl) in tls.complaint
+        assert str(crl) in tls.warning_message
         assert tls.metrics()["tls_revoked_certificates"] == 2
         if not readable:
             with pytest.raises(TlsError) as refusal:
-                Tls(tls.files)
-            assert str(refusal.value) in tls.complaint
+                NodeTlsContexts(tls.files)
+            assert str(refusal.value) in tls.warning_message
 
 
 def test_crl_of_a_removed_ca_does_not_block_nodes(authority: Authority, tmp_path: Path) -> None:
@@ -430,21 +437,21 @@ def test_crl_of_a_removed_ca_does_not_block_nodes(authority: Authority, tmp_path
     authority.issue("v2")
     authority.revoke("v2")
     files = authority.issue("v1")
-    tls = Tls(files)
+    tls = NodeTlsContexts(files)
     authority.ca.write_bytes(authority.pair.cert + other.pair.cert)
     authority.files("v1", other.make("v1"))
     tls.refresh()
-    assert (tls.complaint, tls.metrics()["tls_revoked_certificates"]) == ("", 1)
+    assert (tls.warning_message, tls.metrics()["tls_revoked_certificates"]) == ("", 1)
     authority.ca.write_bytes(other.pair.cert)
     tls.refresh()
-    for one in (tls, Tls(files)):
-        assert str(authority.directory / "ca.crl") in one.complaint
-        assert str(authority.ca) in one.complaint
+    for one in (tls, NodeTlsContexts(files)):
+        assert str(authority.directory / "ca.crl") in one.warning_message
+        assert str(authority.ca) in one.warning_message
         assert one.metrics()["tls_revoked_certificates"] == 0
     assert client_context(authority.ca)
     (authority.directory / "ca.crl").unlink()
     tls.refresh()
-    assert tls.complaint == ""
+    assert tls.warning_message == ""
 
 
 def test_crl_file_supports_several_cas_and_ignores_removed_ones(authority: Authority, tmp_path: Path) -> None:
@@ -454,10 +461,10 @@ def test_crl_file_supports_several_cas_and_ignores_removed_ones(authority: Autho
     authority.issue("v2"), other.issue("v3")
     lists = authority.revoke("v2") + other.revoke("v3")
     (authority.directory / "ca.crl").write_bytes(lists)
-    assert Tls(files).metrics()["tls_revoked_certificates"] == 1
+    assert NodeTlsContexts(files).metrics()["tls_revoked_certificates"] == 1
     authority.ca.write_bytes(authority.pair.cert + other.pair.cert)
-    tls = Tls(files)
+    tls = NodeTlsContexts(files)
     assert tls.metrics()["tls_revoked_certificates"] == 2
     authority.ca.write_bytes(authority.pair.cert)
     tls.refresh()
-    assert (tls.complaint, tls.metrics()["tls_revoked_certificates"]) == ("", 1)
+    assert (tls.warning_message, tls.metrics()["tls_revoked_certificates"]) == ("", 1)

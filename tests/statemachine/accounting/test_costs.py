@@ -76,5 +76,5 @@ def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
 
 
 def test_sums_stay_numbers_that_the_log_can_hold():
-    assert costs.total([Cost(1, 2, 3), Cost(4, 5, 6)]) == Cost(5, 7, 9)
-    assert costs.total([Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)] * 3) == Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)
+    assert costs.sum_costs([Cost(1, 2, 3), Cost(4, 5, 6)]) == Cost(5, 7, 9)
+    assert costs.sum_costs([Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)] * 3) == Cost(costs.MAX_TOTAL, costs.MAX_TOTAL, 0)

@@ -53,7 +53,7 @@ def played(
 
 
 def speed(cluster: Cluster, device: str = "L4", sharers: int = 1) -> int:
-    return speeds.median(cluster.state.speeds.get(speed_key("selfplay", CONFIG, device, sharers)))
+    return speeds.median_games_per_hour(cluster.state.speeds.get(speed_key("selfplay", CONFIG, device, sharers)))
 
 
 def test_the_first_job_is_short_and_the_next_ones_play_for_ten_minutes():
@@ -163,7 +163,7 @@ def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
 def test_an_unknown_device_is_a_gpu_without_a_name():
     cluster = learning()
     assert speeds.job_device(cluster.state, "a", ("gone",), "") == "gpu"
-    assert speeds.median(Speed("selfplay", CONFIG, "L4", 1, (3, 1, 2), 0)) == 2
+    assert speeds.median_games_per_hour(Speed("selfplay", CONFIG, "L4", 1, (3, 1, 2), 0)) == 2
 
 
 def test_jobs_are_shorter_while_more_configs_wait_than_jobs_run():

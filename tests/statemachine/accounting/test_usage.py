@@ -43,7 +43,7 @@ def test_a_lost_job_counts_nothing():
 def test_usage_decays_by_half_after_an_hour():
     row = Usage("selfplay", CONFIG, on_gpu=True, total_ms=0, recent_ms=1_000, games=0, at_ms=0)
     hours = (0, 0.5, 1, 1.5, 2, 1_000)
-    assert [usage.recent_ms(row, int(h * 3_600_000)) for h in hours] == [1_000, 750, 500, 375, 250, 0]
+    assert [usage.decayed_usage_ms(row, int(h * 3_600_000)) for h in hours] == [1_000, 750, 500, 375, 250, 0]
 
 
 def test_a_kind_of_work_that_the_setting_does_not_name_has_the_default_share():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from statemachine import settings as st
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
@@ -38,7 +38,7 @@ LATE_MS = st.Timing().alarm_after_ms
 
 def test_items_that_failed_for_good_are_an_alarm() -> None:
     cluster = given(template(), node("a"), item("w", max_attempts=1), bound("w", "a"), started("w"), failed("w"))
-    (alarm,) = alarms(cluster.state)
+    (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
 
 
@@ -46,33 +46,33 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> 
     stage = Stage(template="mine")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
     cluster = given(RaiseFeatureLevel(3), node("trainer"), setting(f"config/{CONFIG}", config))
-    (alarm,) = alarms(cluster.state)
+    (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
     assert mentions(alarm.sentence, CONFIG, "template/mine")
     cluster.do(*trained("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    assert alarms(cluster.state)[0].count == 3, "it needs no first model any more"
+    assert active_alarms(cluster.state)[0].count == 3, "it needs no first model any more"
     cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
-    assert alarms(cluster.state) == ()
+    assert active_alarms(cluster.state) == ()
     step = Step("export", Stage("export"))
     cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), template("mine"))
-    assert "template/export" in alarms(cluster.state)[0].sentence
+    assert "template/export" in active_alarms(cluster.state)[0].sentence
     cluster.do(template("export"))
-    assert alarms(cluster.state) == ()
+    assert active_alarms(cluster.state) == ()
 
 
 def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons() -> None:
     cluster = given(*(node(name, not_ready="low disk") for name in "abcd"), node("e"))
-    (alarm,) = alarms(cluster.state)
+    (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
     assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
 
 
 def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
     cluster = given(node("a", not_ready="low disk"), node("b"))
-    assert [(alarm.kind, alarm.count) for alarm in alarms(cluster.state)] == [("not_ready", 1)]
-    assert alarms(cluster.after(st.Timing().dead_after_ms, beating=("b",)).state) == ()
+    assert [(alarm.kind, alarm.count) for alarm in active_alarms(cluster.state)] == [("not_ready", 1)]
+    assert active_alarms(cluster.after(st.Timing().dead_after_ms, beating=("b",)).state) == ()
     cluster = given(node("a", not_ready="low disk"), node("a"))
-    assert alarms(cluster.state) == ()
+    assert active_alarms(cluster.state) == ()
 
 
 def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
@@ -80,7 +80,7 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
     cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
 
     def found() -> list[Alarm]:
-        return [alarm for alarm in alarms(cluster.state) if alarm.kind == "failed_tests"]
+        return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failed_tests"]
 
     against = f"{digest_of('old')}@policy-only"
     cluster.do(StartGauntlet("g1", CONFIG, digest_of("new"), against))
@@ -100,7 +100,7 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
     cluster.do(PromoteModel(CONFIG, old, "", Evidence("initial")))
 
     def found() -> list[Alarm]:
-        return [alarm for alarm in alarms(cluster.state) if alarm.kind == "rolled_back"]
+        return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "rolled_back"]
 
     def tested(name: str, verdict: str, wins: int = 0, losses: int = 0) -> Evidence:
         games = 2 * (wins + losses)

@@ -8,8 +8,8 @@ import random
 import pytest
 
 from statemachine.alarms import deviations
-from statemachine.alarms.current import alarms
-from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, latest_pairs
+from statemachine.alarms.current import active_alarms
+from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, recent_pair_results
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
@@ -71,25 +71,27 @@ def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> Cluster:
 def test_honest_nodes_fit_whatever_their_luck():
     for seed in range(60):
         state = fleet(0.6, seed=seed).state
-        assert not [row for row in deviations.deviations(latest_pairs(state)) if row.verdict == "deviating"]
-        assert not [alarm for alarm in alarms(state) if alarm.kind == "deviating_nodes"]
+        assert not [
+            row for row in deviations.node_score_deviations(recent_pair_results(state)) if row.verdict == "deviating"
+        ]
+        assert not [alarm for alarm in active_alarms(state) if alarm.kind == "deviating_nodes"]
 
 
 def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_taken_out():
     cluster = fleet(0.45)
     cluster.do(match(999, "idle", 1, 0))
-    rows = deviations.deviations(latest_pairs(cluster.state))
+    rows = deviations.node_score_deviations(recent_pair_results(cluster.state))
     assert "idle" not in {row.node_id for row in rows}
     assert [(row.node_id, row.verdict) for row in rows if row.verdict != "fits"] == [("node4", "deviating")]
     assert (rows[0].groups, round(rows[0].others_score, 1)) == (1000, 0.6)
-    (alarm,) = (one for one in alarms(cluster.state) if one.kind == "deviating_nodes")
+    (alarm,) = (one for one in active_alarms(cluster.state) if one.kind == "deviating_nodes")
     assert "node4" in alarm.sentence
     assert "matches void --node node4" in alarm.sentence
 
     assert cluster.do(VoidNodeMatches("node4", "its memory is broken")) == 40
     assert cluster.do(VoidNodeMatches("node4", "again")) == 0
     assert cluster.events("NodeMatchesVoided") == ["node4"]
-    assert {row.verdict for row in deviations.deviations(latest_pairs(cluster.state))} == {"fits"}
+    assert {row.verdict for row in deviations.node_score_deviations(recent_pair_results(cluster.state))} == {"fits"}
     (standing,) = cluster.state.standings.values()
     assert standing.matches == 161
 
@@ -128,7 +130,10 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
         RecordMatch("m2", CONFIG, MatchResult("random", "heuristic", turned), "b"),
         RecordMatch("m3", CONFIG, MatchResult("random", "heuristic", turned)),
     )
-    assert [(row.node_id, row.chance, row.score) for row in deviations.deviations(latest_pairs(cluster.state))] == [
+    assert [
+        (row.node_id, row.chance, row.score)
+        for row in deviations.node_score_deviations(recent_pair_results(cluster.state))
+    ] == [
         ("a", 1, 0.9),
         ("b", 1, 0.9),
     ]
@@ -147,16 +152,16 @@ def repeated(first: MatchResult, second: MatchResult) -> Cluster:
 @pytest.mark.parametrize(("wins", "losses", "verdict"), [(60, 40, "equal"), (61, 39, "similar"), (20, 80, "different")])
 def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verdict):
     cluster = repeated(pairs("heuristic", "random", 60, 40), pairs("heuristic", "random", wins, losses))
-    (found,) = deviations.audits(cluster.state)
+    (found,) = deviations.repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", verdict)
     (standing,) = cluster.state.standings.values()
     assert (standing.matches, cluster.state.totals[CONFIG].evaluation_games) == (1, 200)
-    told = [one.sentence for one in alarms(cluster.state) if one.kind == "differing_audits"]
+    told = [one.sentence for one in active_alarms(cluster.state) if one.kind == "differing_audits"]
     assert len(told) == (verdict == "different")
     assert all(found.repeated_by in words_in(text) for text in told)
     assert cluster.restored().state.index.audits == cluster.state.index.audits
     cluster.do(VoidNodeMatches("a", "it is the wrong one"))
-    assert list(deviations.audits(cluster.state)) == []
+    assert list(deviations.repeated_evaluations(cluster.state)) == []
 
 
 def test_the_sums_by_node_are_the_same_after_a_snapshot():
@@ -174,5 +179,5 @@ def test_a_large_fleet_is_compared_over_several_iterations(monkeypatch):
         others = tuple((f"n{n:02}", (10 + number, 20, 10)) for n in range(60))
         odd = (("odd", (900, 5, number)),) if number == 0 else ()
         state.index.results_by_node[CONFIG, "a", f"b{number}", 3] = (*others, *odd)
-    looks = [[alarm.kind for alarm in deviations.alarms(state)] for _ in range(3)]
+    looks = [[alarm.kind for alarm in deviations.deviating_node_alarms(state)] for _ in range(3)]
     assert looks == [[], ["deviating_nodes"], ["deviating_nodes"]]

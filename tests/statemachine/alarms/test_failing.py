@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.alarms.failing import MAX_BACKOFF_MS, MIN_BACKOFF_MS, MIN_CONSECUTIVE_FAILURES, failing_selfplay
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -46,7 +46,7 @@ def test_one_failure_or_two_change_nothing() -> None:
     fail(cluster, *"ab")
     assert len("ab") < MIN_CONSECUTIVE_FAILURES
     assert failing_selfplay(cluster.state, CONFIG) is None
-    assert "failing_selfplay" not in [alarm.kind for alarm in alarms(cluster.state)]
+    assert "failing_selfplay" not in [alarm.kind for alarm in active_alarms(cluster.state)]
 
 
 def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
@@ -63,14 +63,14 @@ def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
 
 def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     cluster = hopeless()
-    (alarm,) = [alarm for alarm in alarms(cluster.state) if alarm.kind == "failing_selfplay"]
+    (alarm,) = [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failing_selfplay"]
     assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
     cluster.after(MIN_BACKOFF_MS)
     found = failing_selfplay(cluster.state, CONFIG)
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
     assert mentions(found.sentence(cluster.now_ms), found.work, found.reason)
-    assert integers_in(found.outlook(cluster.now_ms)) == [3], "no waiting time is given"
+    assert integers_in(found.describe_throttling(cluster.now_ms)) == [3], "no waiting time is given"
 
 
 def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.alarms.idle_gpus import alarms
+from statemachine.alarms.idle_gpus import idle_gpu_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.types import Beat, Needs
@@ -19,12 +19,12 @@ def running(level: int = 4) -> Cluster:
 
 
 def counts(cluster: Cluster) -> list[int]:
-    return [alarm.count for alarm in alarms(cluster.state)]
+    return [alarm.count for alarm in idle_gpu_alarms(cluster.state)]
 
 
 def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
     cluster = running().when(report("gpu0", "gpu1"), beat("a"))
-    (alarm,) = alarms(cluster.restored().state)
+    (alarm,) = idle_gpu_alarms(cluster.restored().state)
     assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
     assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
     assert counts(cluster.when(report())) == []

@@ -11,8 +11,8 @@ from statemachine.alarms.learning import (
     IDLE_FACTOR,
     REJECTED_IN_A_ROW,
     WORSE_IN_A_ROW,
-    alarms,
-    last_metrics,
+    latest_training_metrics,
+    learning_alarms,
 )
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -69,7 +69,7 @@ def reject(cluster: Cluster, name: str) -> None:
 
 
 def found(cluster: Cluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in alarms(cluster.state)}
+    return {alarm.kind: alarm for alarm in learning_alarms(cluster.state)}
 
 
 def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_loss() -> None:
@@ -83,7 +83,7 @@ def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_los
     assert "training.window_games" in alarm.sentence
     train(cluster, "better", LEARNT)
     assert found(cluster) == {}
-    assert last_metrics(cluster.state, CONFIG) == LEARNT
+    assert latest_training_metrics(cluster.state, CONFIG) == LEARNT
 
 
 def test_every_config_is_counted_and_those_that_are_off_are_not() -> None:
@@ -97,7 +97,7 @@ def test_every_config_is_counted_and_those_that_are_off_are_not() -> None:
 def test_trainings_that_report_no_losses_raise_no_alarm() -> None:
     assert found(learning(*[{}] * 6)) == {}
     assert found(learning(*[{**GUESSING, "validation_value_loss": "nan", "dead_units": "many"}] * 6)) == {}
-    assert last_metrics(given().state, CONFIG) == {}
+    assert latest_training_metrics(given().state, CONFIG) == {}
 
 
 def test_losses_that_stay_at_a_constant_guess_are_an_alarm() -> None:

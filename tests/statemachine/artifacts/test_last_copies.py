@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
@@ -34,7 +34,7 @@ def targets(cluster: Cluster) -> list[str]:
 
 
 def alert(cluster: Cluster, kind: str) -> Alarm | None:
-    return next((alarm for alarm in alarms(cluster.state) if alarm.kind == kind), None)
+    return next((alarm for alarm in active_alarms(cluster.state) if alarm.kind == kind), None)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -61,15 +61,15 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
         protecting = {"a", "b", "store:bucket"} - {name}
         rows = [row for row in cluster.state.artifacts.values() if name in row.holders]
         expected = [row.digest for row in rows if not protecting & (set(row.holders) - set(row.doubted))]
-        assert [row.digest for row in last_copies.on_node(cluster.state, name)] == sorted(expected)
+        assert [row.digest for row in last_copies.last_copies_on_node(cluster.state, name)] == sorted(expected)
 
 
 def test_a_summary_lists_models_first_and_counts_everything():
     cluster = holding(*(RegisterArtifact(digest_of(str(n)), 1, "games", CONFIG, "w") for n in range(30)))
-    summary = last_copies.summarize(cluster.state, "w", last_copies.on_node(cluster.state, "w"))
+    summary = last_copies.summarize_last_copies(cluster.state, "w", last_copies.last_copies_on_node(cluster.state, "w"))
     assert (summary.count, summary.size_bytes, summary.kinds) == (31, 530, {"model": 1, "games": 30})
     assert (len(summary.files), summary.files[0].digest) == (last_copies.MAX_LISTED, X)
-    assert last_copies.summarize(cluster.state, "w", []) == last_copies.LastCopies()
+    assert last_copies.summarize_last_copies(cluster.state, "w", []) == last_copies.LastCopySummary()
 
 
 @pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project"])

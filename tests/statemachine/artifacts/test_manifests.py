@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
-from statemachine.alarms.current import alarms
-from statemachine.artifacts.registry import manifest_file, manifests
+from statemachine.alarms.current import active_alarms
+from statemachine.artifacts.registry import list_holder_manifests, manifest_file
 from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import JoinPeer
@@ -39,7 +39,7 @@ def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
     cluster = given(node("a", store_bytes=9_000), node("b"), file(X, "a"), file(Y, "a", 70), file(M, "a", 5, "model"))
     cluster.do(AddHolder(X, "b"), AddHolder(X, S3), DoubtHolder(X, "b", "a"), AddHolder(Y, "worker"))
     games = Share("games", CONFIG, 1, 500)
-    rows, after = manifests(cluster.state, "", 10)
+    rows, after = list_holder_manifests(cluster.state, "", 10)
     assert rows == [
         Manifest("a", "alive", 3, 575, 9_000, 0, (Share("games", CONFIG, 2, 570), Share("model", CONFIG, 1, 5))),
         Manifest("b", "alive", 1, 500, 0, 1, (games,)),
@@ -48,15 +48,19 @@ def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
     ]
     assert after == ""
     cluster.do(DropHolder(X, "b"), ForgetArtifact(Y))
-    assert [(row.files, row.size_bytes) for row in manifests(cluster.state, "", 10)[0]] == [(2, 505), (0, 0), (1, 500)]
+    assert [(row.files, row.size_bytes) for row in list_holder_manifests(cluster.state, "", 10)[0]] == [
+        (2, 505),
+        (0, 0),
+        (1, 500),
+    ]
     assert set(cluster.state.index.held) == {"a", S3}
 
 
 def test_a_manifest_is_read_in_pages_by_name():
     cluster = given(*(node(name) for name in "cab"))
-    first, after = manifests(cluster.state, "", 2)
+    first, after = list_holder_manifests(cluster.state, "", 2)
     assert ([row.node_id for row in first], after) == (["a", "b"], "b")
-    second, after = manifests(cluster.state, after, 2)
+    second, after = list_holder_manifests(cluster.state, after, 2)
     assert ([row.node_id for row in second], after) == (["c"], "")
 
 
@@ -75,26 +79,26 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     cluster.do(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
     cluster.do(AddHolder(M, "a"))
     cluster.do(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
-    assert alarms(cluster.state) == ()
-    ready = Reasons(cluster.state).explain_item(cluster.state.work["w1"])
+    assert active_alarms(cluster.state) == ()
+    ready = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert "input_unserved" not in [reason.code for reason in ready.reasons]
     cluster.after(200_000, beating=("b",))
-    (lost,) = alarms(cluster.state)
+    (lost,) = active_alarms(cluster.state)
     assert (lost.kind, lost.count) == ("unserved_champion", 1)
     assert mentions(lost.sentence, M[:12], CONFIG)
     assert "rollback" not in lost.sentence, "there is no earlier champion"
-    why = Reasons(cluster.state).explain_item(cluster.state.work["w1"])
+    why = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert why.reasons[0].code == "input_unserved"
     assert M[:12] in why.sentence
     cluster.do(DropHolder(M, "a"))
-    (unheld,) = alarms(cluster.state)
+    (unheld,) = active_alarms(cluster.state)
     assert unheld.kind == "unserved_champion"
     assert unheld.sentence != lost.sentence
     cluster.do(AddHolder(M, S3))
-    assert alarms(cluster.state), "nobody who is there has access to the store"
+    assert active_alarms(cluster.state), "nobody who is there has access to the store"
     cluster.do(node("c", labels=(S3,)))
-    assert alarms(cluster.state) == ()
-    assert queries.resolve(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
+    assert active_alarms(cluster.state) == ()
+    assert queries.resolve_input(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
 
 
 def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
@@ -105,7 +109,7 @@ def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
         cluster.do(*trained(name), PromoteModel(CONFIG, digest_of(name), before, Evidence("operator", note="by hand")))
         cluster.after(1_000, beating=("a",))
     cluster.do(AddHolder(digest_of("first"), "a"), AddHolder(digest_of("second"), "a"))
-    (alarm,) = alarms(cluster.state)
+    (alarm,) = active_alarms(cluster.state)
     assert f"ringrift-node models rollback {CONFIG} {digest_of('second')} --reason lost" in alarm.sentence
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from statemachine import queries
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
@@ -16,7 +16,7 @@ from statemachine.commands.peers import LeavePeer
 from statemachine.errors import Code
 from statemachine.schema.models import Cost, Derivation, ModelStatus
 from statemachine.types import Evidence
-from statemachine.work.window import window
+from statemachine.work.window import select_training_window
 from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
 
 OLD, NEW, OWN = digest_of("old"), digest_of("new"), digest_of("own")
@@ -37,7 +37,7 @@ def own_champion(evidence: str) -> tuple[Any, ...]:
 
 def test_the_alert_counts_the_orphans_of_reachable_nodes_and_each_bucket_once() -> None:
     def counts() -> list[int]:
-        return [alarm.count for alarm in alarms(cluster.state) if alarm.kind == "orphaned_files"]
+        return [alarm.count for alarm in active_alarms(cluster.state) if alarm.kind == "orphaned_files"]
 
     cluster = cluster_with(ReportOrphans("a", {"a": 1, "store:x": 10}), ReportOrphans("b", {"b": 100, "store:x": 10}))
     assert counts() == [111]
@@ -55,7 +55,7 @@ def test_games_keep_their_metadata_and_count_once() -> None:
     row = cluster.state.artifacts[OLD]
     assert (row.name, row.parent, row.version, row.holders) == ("games.db", NEW, "v1", ("a", "b"))
     assert cluster.state.totals[CONFIG].games == 7
-    assert window(cluster.state, CONFIG, 7) == [row]
+    assert select_training_window(cluster.state, CONFIG, 7) == [row]
 
 
 def test_an_empty_cluster_gets_its_champions_back_with_generation_and_provenance() -> None:
@@ -65,7 +65,7 @@ def test_an_empty_cluster_gets_its_champions_back_with_generation_and_provenance
         model(NEW, status=CHAMPION, generation=12, parent=OLD, derivation=derivation),
     )
     state = cluster.state
-    assert queries.champions(state, CONFIG) == [NEW, OLD]
+    assert queries.champion_history(state, CONFIG) == [NEW, OLD]
     assert state.index.champions == {CONFIG: NEW}
     assert (state.models[OLD].generation, state.models[OLD].kept) == (0, True)
     assert (state.models[NEW].generation, state.models[NEW].parent, state.derivations[NEW]) == (12, OLD, derivation)
@@ -78,7 +78,7 @@ def test_a_recovered_champion_displaces_only_an_untested_first_model(evidence: s
         *own_champion(evidence), model(OLD, status=FORMER), model(NEW, status=CHAMPION, generation=1)
     )
     assert cluster.state.index.champions == {CONFIG: champion}
-    assert queries.champions(cluster.state, CONFIG)[0] == champion
+    assert queries.champion_history(cluster.state, CONFIG)[0] == champion
     assert [cluster.state.models[digest].generation for digest in (OWN, OLD, NEW)] == [1, 2, 3]
 
 
@@ -101,7 +101,7 @@ def test_models_and_games_need_a_config(kind: str) -> None:
 
 def test_the_latest_former_champion_stands_in_until_the_champion_is_registered() -> None:
     cluster = cluster_with(model(OLD, status=FORMER), model(OWN, status=FORMER))
-    assert queries.champions(cluster.state, CONFIG) == [OWN, OLD]
-    assert queries.champion(cluster.state, CONFIG) == OWN
+    assert queries.champion_history(cluster.state, CONFIG) == [OWN, OLD]
+    assert queries.champion_digest(cluster.state, CONFIG) == OWN
     cluster.do(model(NEW, status=CHAMPION), model(digest_of("late"), status=FORMER))
-    assert queries.champion(cluster.state, CONFIG) == NEW
+    assert queries.champion_digest(cluster.state, CONFIG) == NEW

@@ -74,7 +74,7 @@ def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(wh
     cluster.do(item("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE), bound("t", "a"))
     steps = [completed("t", counts={}, outputs=(model_file("m"),)), removal("old")]
     cluster.do(*(steps[::-1] if while_running else steps), *played("later", 7))
-    assert cluster.state.totals[CONFIG].new_games == 7
+    assert cluster.state.totals[CONFIG].untrained_game_count == 7
 
 
 @pytest.mark.parametrize("export_done", [False, True])

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine import settings as st
-from statemachine.cluster.control import MAX_STEP_MS, unknown_setting
+from statemachine.cluster.control import MAX_STEP_MS, undecodable_setting_error
 from statemachine.commands import Once
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, ClaimWork
@@ -200,7 +200,7 @@ def test_a_gate_whose_cap_is_below_its_floor_is_refused():
 
 def test_a_lease_without_an_entry_of_its_own_is_the_default():
     timing = st.Timing(lease_ms={"training": 900_000}, timeout_ms={"default": 5, "export": 7})
-    assert (timing.lease("training"), timing.lease("selfplay")) == (900_000, 300_000)
+    assert (timing.lease_duration_ms("training"), timing.lease_duration_ms("selfplay")) == (900_000, 300_000)
     assert (timing.timeout("export"), timing.timeout("selfplay")) == (7, 5)
     assert st.Timing(timeout_ms={}).timeout("selfplay") == 5_400_000
 
@@ -229,7 +229,7 @@ def test_keyed_settings_are_found_by_their_key():
 def test_ssh_hosts_are_looked_up_by_their_gateway():
     near, far = (st.Host(gateway=name, address="10.0.0.1", user="u") for name in ("a", "b"))
     state = given(setting("host/y", near), setting("host/x", near), setting("host/z", far), game_config("a")).state
-    assert list(state.hosts_of("a")) == ["x", "y"]
+    assert list(state.hosts_of_gateway("a")) == ["x", "y"]
     assert (state.host("z"), state.host("w")) == (far, None)
 
 
@@ -250,8 +250,8 @@ def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
     assert (cluster.state.machines(), "machine/a" in cluster.state.settings) == ({}, False)
     cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
     # An older release that reads these commands from a newer release's log recognizes only the first.
-    assert not unknown_setting([ChangeSetting("machine/a", "")])
-    assert unknown_setting([ChangeSetting("template/judge", "")])
+    assert not undecodable_setting_error([ChangeSetting("machine/a", "")])
+    assert undecodable_setting_error([ChangeSetting("template/judge", "")])
 
 
 def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():

@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
-from statemachine.evaluation.abtests import difference, first_player_sample, score_to_elo
+from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample, score_to_elo
 from statemachine.evaluation.elo import expected_score
-from statemachine.evaluation.meetings import Record
-from statemachine.evaluation.progress import next_meetings, read
-from statemachine.evaluation.samples import Sample, build_sample
+from statemachine.evaluation.meetings import PlanScoreboard
+from statemachine.evaluation.progress import playable_matches, read
+from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.plans import Forfeit
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.messages import mentions
@@ -20,7 +20,7 @@ from tests.support.plans import count, plan, result
 SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
 
 
-def groups(elo: float, number: int, rng: Random) -> Sample:
+def groups(elo: float, number: int, rng: Random) -> ScoreSample:
     """Simulate pairs of games without draws between players that differ by `elo`."""
     bins = [0] * 5
     for _ in range(number):
@@ -31,10 +31,10 @@ def groups(elo: float, number: int, rng: Random) -> Sample:
 
 def test_elo_and_score_convert_into_each_other():
     for seats in (((1 / 2, 1),), ((1 / 3, 5), (2 / 3, 5)), ((3 / 4, 1),)):
-        sample = Sample(seats=seats)
+        sample = ScoreSample(seats=seats)
         for elo in (-400, -20, 0, 35, 700):
-            assert isclose(score_to_elo(sample.expected(elo), sample), elo, abs_tol=0.01)
-    assert score_to_elo(1.0, Sample()) == pytest.approx(2_000)
+            assert isclose(score_to_elo(sample.expected_score(elo), sample), elo, abs_tol=0.01)
+    assert score_to_elo(1.0, ScoreSample()) == pytest.approx(2_000)
 
 
 @pytest.mark.many_cases
@@ -43,12 +43,12 @@ def test_elo_and_score_convert_into_each_other():
 )
 def test_the_confidence_interval_has_its_stated_coverage(elo: int):
     rng = Random(elo)
-    found = [difference(groups(elo, 50, rng), 0.05) for _ in range(1_000)]
+    found = [estimate_elo_difference(groups(elo, 50, rng), 0.05) for _ in range(1_000)]
     assert sum(one.low <= elo <= one.high for one in found) / 1_000 > 0.93
 
 
 def test_without_games_nothing_is_known():
-    nothing = difference(Sample(), 0.05)
+    nothing = estimate_elo_difference(ScoreSample(), 0.05)
     assert (round(nothing.elo), nothing.score) == (0, 0.5)
     assert nothing.high - nothing.low > 700
 
@@ -57,7 +57,7 @@ def test_results_count_from_the_side_of_the_first_player_with_and_without_groups
     sums = {}
 
     def counts(*players: str) -> list[int]:
-        sample = first_player_sample(Record(plan(Format.FIXED, players), sums), "test")
+        sample = first_player_sample(PlanScoreboard(plan(Format.FIXED, players), sums), "test")
         return [number for _, number in sample.scores]
 
     assert counts("z", "a") == [0, 0]
@@ -72,11 +72,11 @@ def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allow
     row = plan(Format.FIXED, 2, games=100)
     sums = {}
     count(sums, "test", result("p000", "p001", 20, 30))
-    assert [m.missing for m in next_meetings(row, sums)] == [50]
+    assert [m.missing for m in playable_matches(row, sums)] == [50]
     assert not read(row, sums).over
     count(sums, "test", result("p000", "p001", 10, 40))
     assert (read(row, sums).over, read(row, sums).winner) == (True, "p001")
-    assert next_meetings(row, sums) == []
+    assert playable_matches(row, sums) == []
     even, even_sums = plan(Format.FIXED, 2, games=100), {}
     count(even_sums, "test", result("p000", "p001", 52, 48))
     assert (read(even, even_sums).over, read(even, even_sums).winner) == (True, "")
@@ -102,7 +102,7 @@ def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, w
     reading = read(SEQUENTIAL, sums)
     assert (reading.over, reading.winner) == (over, winner)
     assert mentions(reading.meetings[0].note, *figures)
-    assert bool(next_meetings(SEQUENTIAL, sums)) is not over
+    assert bool(playable_matches(SEQUENTIAL, sums)) is not over
 
 
 @pytest.mark.many_cases

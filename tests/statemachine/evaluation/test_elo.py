@@ -27,13 +27,13 @@ from statemachine.evaluation.elo import (
     UNANCHORED_ELO,
     VIRTUAL_DRAWS,
     ConfigResults,
-    champion_among,
+    best_ranking_per_model,
     config_results,
     expected_score,
-    models_among,
+    find_champion_ranking,
     most_informative_pair,
     rankings,
-    target_reached,
+    target_reached_reason,
     without_promoting_games,
 )
 from statemachine.query_results import Ranking
@@ -421,18 +421,18 @@ def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written(
 
 def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     cluster = given(RaiseFeatureLevel(3), template(), game_config(), *trained("m"), *trained("n"))
-    assert target_reached(cluster.state, "hex8_4p") == ""
+    assert target_reached_reason(cluster.state, "hex8_4p") == ""
     config = replace(cluster.state.configs()[CONFIG], target_elo=600)
     cluster.do(setting(f"config/{CONFIG}", config))
-    assert target_reached(cluster.state, CONFIG) == "", "it has no champion"
+    assert target_reached_reason(cluster.state, CONFIG) == "", "it has no champion"
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
-    assert target_reached(cluster.state, CONFIG) == "", "no games tie it to a baseline"
+    assert target_reached_reason(cluster.state, CONFIG) == "", "no games tie it to a baseline"
     cluster.do(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
-    rating, target = integers_in(target_reached(cluster.state, CONFIG))
+    rating, target = integers_in(target_reached_reason(cluster.state, CONFIG))
     assert (rating // 100, target) == (7, 600)
     cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
-    assert target_reached(cluster.state, CONFIG) == ""
+    assert target_reached_reason(cluster.state, CONFIG) == ""
 
 
 def test_a_model_is_ranked_by_its_most_played_mode():
@@ -441,9 +441,9 @@ def test_a_model_is_ranked_by_its_most_played_mode():
 
     usual, rare = row(f"{'a' * 64}@policy-only", 90), row(f"{'a' * 64}@gumbel-mcts", 10)
     other = row(f"{'b' * 64}@policy-only", 50, "former")
-    assert models_among([usual, rare, other, row("random", 999, "")]) == [usual, other]
-    assert champion_among([rare, usual, other]) is usual
-    assert champion_among([other]) is None
+    assert best_ranking_per_model([usual, rare, other, row("random", 999, "")]) == [usual, other]
+    assert find_champion_ranking([rare, usual, other]) is usual
+    assert find_champion_ranking([other]) is None
 
 
 def test_weights_of_a_heuristic_are_rated_and_are_no_model():
@@ -453,7 +453,7 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
         (weights, "", "baseline"),
         ("heuristic", "", "baseline"),
     ]
-    assert models_among(ranks) == []
+    assert best_ranking_per_model(ranks) == []
 
 
 def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
@@ -461,8 +461,8 @@ def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
     cluster.do(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
-    assert not target_reached(cluster.state, CONFIG)
+    assert not target_reached_reason(cluster.state, CONFIG)
     for rating, reached in ((599, False), (600, True), (None, False)):
         cluster.do(RecordRating(CONFIG, digest_of("m"), rating))
-        assert bool(target_reached(cluster.restored().state, CONFIG)) is reached
+        assert bool(target_reached_reason(cluster.restored().state, CONFIG)) is reached
     cluster.refuses(RecordRating(CONFIG, digest_of("n"), 900), Code.CONFLICT)

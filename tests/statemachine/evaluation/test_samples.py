@@ -8,7 +8,7 @@ import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.evaluation.samples import build_sample
-from statemachine.evaluation.sprt import evaluate
+from statemachine.evaluation.sprt import evaluate_sprt
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.tallies import sum_tallies
 from statemachine.types import Tally
@@ -35,7 +35,7 @@ def report(rng: Random, elo: float, players: int, seats: str, draws: float) -> t
 def verdict(rng: Random, elo: float, players: int, seats: str, draws: float) -> str:
     test = Gauntlet(SPEC, GauntletStatus.RUNNING, 1, 0)
     tally: tuple[Tally, ...] = ()
-    while not (said := evaluate(test).verdict):
+    while not (said := evaluate_sprt(test).verdict):
         tally = sum_tallies(tally, report(rng, elo, players, seats, draws), 1)
         test = Gauntlet(SPEC, GauntletStatus.RUNNING, 1, 0, tally)
     return said

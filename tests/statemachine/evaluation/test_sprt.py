@@ -10,7 +10,7 @@ import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.evaluation.samples import build_sample
-from statemachine.evaluation.sprt import MIN_VARIANCE, bounds, evaluate, llr
+from statemachine.evaluation.sprt import MIN_VARIANCE, evaluate_sprt, log_likelihood_ratio, wald_bounds
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of
@@ -29,7 +29,7 @@ def gauntlet(histogram, spec=SPEC) -> Gauntlet:
 
 def ratio(histogram, elo0, elo1) -> float:
     """The log-likelihood ratio of groups of two-player games."""
-    return llr(build_sample(gauntlet(histogram).tally, histogram), elo0, elo1)
+    return log_likelihood_ratio(build_sample(gauntlet(histogram).tally, histogram), elo0, elo1)
 
 
 def test_a_winner_has_a_positive_ratio_and_a_loser_a_negative_one():
@@ -77,40 +77,40 @@ def test_identical_groups_use_a_minimum_variance():
 
 
 def test_bounds_are_walds():
-    lower, upper = bounds(SPEC)
+    lower, upper = wald_bounds(SPEC)
     assert (lower, upper) == (pytest.approx(math.log(0.05 / 0.95)), pytest.approx(math.log(0.95 / 0.05)))
 
 
 def test_below_the_floor_the_test_is_open_however_clear_it_looks():
-    reading = evaluate(gauntlet((0, 0, 0, 0, 19)))
+    reading = evaluate_sprt(gauntlet((0, 0, 0, 0, 19)))
     assert (reading.verdict, reading.games, reading.groups, reading.score) == ("", 38, 19, 1.0)
-    assert evaluate(gauntlet((0, 0, 0, 0, 20))).verdict == "accepted"
-    assert evaluate(gauntlet((20, 0, 0, 0, 0))).verdict == "rejected"
+    assert evaluate_sprt(gauntlet((0, 0, 0, 0, 20))).verdict == "accepted"
+    assert evaluate_sprt(gauntlet((20, 0, 0, 0, 0))).verdict == "rejected"
 
 
 def test_nothing_played_is_an_open_test():
     empty = Gauntlet(SPEC, GauntletStatus.RUNNING, 1, 0)
-    assert (evaluate(empty).verdict, evaluate(empty).score, evaluate(empty).games) == ("", 0.5, 0)
+    assert (evaluate_sprt(empty).verdict, evaluate_sprt(empty).score, evaluate_sprt(empty).games) == ("", 0.5, 0)
 
 
 def test_results_are_compared_with_what_an_equal_side_took():
     test = gauntlet((40, 20, 40))
     equal = build_sample(test.tally, test.histogram)
-    assert abs(evaluate(test, equal).llr) < abs(evaluate(test).llr), "what was measured is uncertain"
+    assert abs(evaluate_sprt(test, equal).llr) < abs(evaluate_sprt(test).llr), "what was measured is uncertain"
     weaker = build_sample(gauntlet((80, 10, 10)).tally, (80, 10, 10))
-    assert evaluate(test, weaker).llr > evaluate(test, equal).llr
+    assert evaluate_sprt(test, weaker).llr > evaluate_sprt(test, equal).llr
 
 
 def test_at_the_cap_an_undecided_test_is_inconclusive():
     spec = StartGauntlet("g", "square8_2p", digest_of("new"), "random", elo1=70, floor_games=4, cap_games=60)
     undecided = (3, 7, 7, 9, 4)
-    assert evaluate(gauntlet(undecided, spec)).verdict == "inconclusive"
-    assert evaluate(gauntlet((3, 7, 7, 8, 4), spec)).verdict == ""
+    assert evaluate_sprt(gauntlet(undecided, spec)).verdict == "inconclusive"
+    assert evaluate_sprt(gauntlet((3, 7, 7, 8, 4), spec)).verdict == ""
 
 
 def test_a_readings_evidence_passes_the_bound_exactly_when_the_reading_did():
     for wins in range(20, 60):
-        reading = evaluate(gauntlet((10, 0, 0, 10, wins)))
+        reading = evaluate_sprt(gauntlet((10, 0, 0, 10, wins)))
         evidence = reading.evidence("g")
         assert (evidence.llr_milli >= evidence.upper_milli) == (reading.llr >= reading.upper)
         assert (evidence.games, evidence.groups, evidence.gauntlet) == (reading.games, reading.groups, "g")
@@ -130,7 +130,7 @@ def outcome(elo: float, rng: random.Random, draws: float = 0.2) -> str:
             points += 2 if r < win else 1 if r < win + draws else 0
         histogram[points] += 1
         if sum(histogram) % 10 == 0:
-            verdict = evaluate(gauntlet(histogram)).verdict
+            verdict = evaluate_sprt(gauntlet(histogram)).verdict
             if verdict:
                 return verdict
 
@@ -153,7 +153,7 @@ def test_the_power_of_a_short_sprt_matches_its_description(games, accepted, reje
     def verdict(points: int) -> str:
         share, groups = points / games, games // 2
         both, none = round(groups * share**2), round(groups * (1 - share) ** 2)
-        return evaluate(gauntlet((none, 0, groups - both - none, 0, both), spec)).verdict
+        return evaluate_sprt(gauntlet((none, 0, groups - both - none, 0, both), spec)).verdict
 
     verdicts = [verdict(points) for points in range(games + 1)]
     assert verdicts.index("accepted") == accepted

@@ -11,8 +11,8 @@ import pytest
 
 from statemachine.evaluation import rounds
 from statemachine.evaluation.elo import UNANCHORED_ELO, expected_score, rankings
-from statemachine.evaluation.progress import next_meetings, read
-from statemachine.evaluation.rounds import round_robin, swiss_rounds
+from statemachine.evaluation.progress import playable_matches, read
+from statemachine.evaluation.rounds import round_robin, swiss_round_count
 from statemachine.schema.plans import Forfeit
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
@@ -35,7 +35,7 @@ def matches(form: Format, players: int) -> tuple[int, int]:
         Format.ROUND_ROBIN: (players * (players - 1) // 2,) * 2,
         Format.SINGLE_ELIMINATION: (players - 1,) * 2,
         Format.DOUBLE_ELIMINATION: (2 * players - 2, 2 * players - 1),
-        Format.SWISS: (each_round * swiss_rounds(players),) * 2,
+        Format.SWISS: (each_round * swiss_round_count(players),) * 2,
     }[form]
 
 
@@ -118,13 +118,13 @@ def test_the_confidence_interval_has_its_stated_coverage():
 
 def test_a_round_robin_begins_a_match_as_soon_as_both_players_are_free():
     row = plan(Format.ROUND_ROBIN, 6)
-    first, *_ = next_meetings(row, {})
+    first, *_ = playable_matches(row, {})
     sums = {}
     count(sums, first.name, by_strength(first))
-    assert len(next_meetings(row, sums)) == 2, "both wait for players of the same round"
-    for meeting in next_meetings(row, sums)[:1]:
+    assert len(playable_matches(row, sums)) == 2, "both wait for players of the same round"
+    for meeting in playable_matches(row, sums)[:1]:
         count(sums, meeting.name, by_strength(meeting))
-    assert {meeting.round for meeting in next_meetings(row, sums)} == {1, 2}
+    assert {meeting.round for meeting in playable_matches(row, sums)} == {1, 2}
 
 
 def test_everybody_meets_everybody_once_in_a_round_robin_and_plays_once_in_a_round():
@@ -202,10 +202,10 @@ def test_a_tie_adds_games_and_finally_advances_the_first_player():
     row = plan(Format.SINGLE_ELIMINATION, 2, games=4)
     sums = {}
     count(sums, "1", result("p001", "p000", 1, 1, 2))
-    (meeting,) = next_meetings(row, sums)
+    (meeting,) = playable_matches(row, sums)
     assert (meeting.games, meeting.missing) == (4, 2)
     count(sums, "1", result("p000", "p001", 1, 1))
-    assert next_meetings(row, sums)[0].missing == 2
+    assert playable_matches(row, sums)[0].missing == 2
     count(sums, "1", result("p000", "p001", 0, 0, 2))
     reading = read(row, sums)
     assert (reading.winner, "first" in reading.meetings[0].note) == ("p000", True)

@@ -2,7 +2,7 @@
 
 from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.validations import failed_validation, untested, validations
+from statemachine.evaluation.validations import candidates_with_failed_evaluation, failed_validation, validation_items
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
@@ -25,7 +25,7 @@ MODEL = digest_of("m1")
 
 def play(cluster: Cluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
-    name = validations(cluster.state, CONFIG, MODEL)[1]
+    name = validation_items(cluster.state, CONFIG, MODEL)[1]
     cluster.do(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
     cluster.do(outcome(name))  # type: ignore[operator]
 
@@ -36,12 +36,12 @@ def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> Non
     assert failed_validation(cluster.state, CONFIG, MODEL) is None
     assert failed_validation(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
     play(cluster, failed)
-    rows, following = validations(cluster.state, CONFIG, MODEL)
+    rows, following = validation_items(cluster.state, CONFIG, MODEL)
     assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
     assert next_retry_ms(rows) == rows[0].finished_at_ms + MIN_BACKOFF_MS
-    (found,) = untested(cluster.state, CONFIG, 5)
+    (found,) = candidates_with_failed_evaluation(cluster.state, CONFIG, 5)
     assert (found.digest, found.at_ms) == (MODEL, rows[0].finished_at_ms)
     assert "it broke" in found.reason
     play(cluster, lambda name: completed(name, counts={}, match=pairs(participant("m1"), "random", wins=1)))
     assert failed_validation(cluster.state, CONFIG, MODEL) is None
-    assert [*untested(cluster.state, CONFIG, 5)] == []
+    assert [*candidates_with_failed_evaluation(cluster.state, CONFIG, 5)] == []

@@ -6,7 +6,7 @@ import pytest
 
 from executors.agent.interactive import stage_programs
 from statemachine import queries
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -18,7 +18,7 @@ from statemachine.settings.game_configs import Stage
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Output
-from statemachine.work.project_versions import in_use
+from statemachine.work.project_versions import versions_in_use
 from tests.statemachine.experiments.test_branches import NEW, OLD, RATE, SLOW, config, played, promoted, spec
 from tests.support.state_machine import CONFIG, TEMPLATE, bound, completed, digest_of, given, item, node, setting
 
@@ -47,7 +47,7 @@ def test_files_of_a_finished_branch_use_the_programs_of_its_parent(stage, kind, 
     cluster.do(StartBranches((spec(),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW))
     cluster.do(TakeOverBranch(SLOW, "better"))
     (digest,) = (digest for _, digest in cluster.state.index.artifacts[kind, SLOW])
-    program = stage_programs.find(cluster.state, stage, kind, digest, Template(("built-in",)))
+    program = stage_programs.find_stage_program(cluster.state, stage, kind, digest, Template(("built-in",)))
     assert (program.config, program.program.argv) == (CONFIG, ("run",))
 
 
@@ -58,12 +58,12 @@ def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out(
     cluster.do(StartBranches((spec(version=NEW.digest),)), *promoted("second", "first", SLOW))
     cluster.after(1)
     cluster.do(EndBranch(SLOW, "completed", "done"))
-    assert NEW.digest in in_use(cluster.state)
+    assert NEW.digest in versions_in_use(cluster.state)
     cluster.after(11_000)
-    assert NEW.digest not in in_use(cluster.state)
+    assert NEW.digest not in versions_in_use(cluster.state)
     cluster.do(setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
     cluster.refuses(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
-    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 
 @pytest.mark.parametrize(("level", "status", "alerts"), [(4, BranchStatus.CANCELLED, 0), (3, BranchStatus.RUNNING, 1)])
@@ -75,7 +75,7 @@ def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, statu
     cluster.do(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
     assert cluster.state.branches[SLOW].status is status
     assert cluster.state.config(CONFIG) == config()
-    assert [alarm.kind for alarm in alarms(cluster.state)].count("unserved_champion") == alerts
+    assert [alarm.kind for alarm in active_alarms(cluster.state)].count("unserved_champion") == alerts
 
 
 def test_take_overs_are_undone_oldest_first():
@@ -95,7 +95,7 @@ def test_take_overs_that_changed_the_same_setting_are_undone_newest_first():
     cluster.refuses(TakeBackBranch(SLOW, "chance"), Code.CONFLICT)
     cluster.do(TakeBackBranch(FAST, "chance"), TakeBackBranch(SLOW, "chance"))
     assert cluster.state.config(CONFIG) == config()
-    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 
 @pytest.mark.parametrize("from_scratch", [False, True])
@@ -104,7 +104,7 @@ def test_a_branch_may_train_the_same_weights_as_its_parent(from_scratch):
     cluster.do(StartBranches((spec(anew=from_scratch),)), *training("same", SLOW, "first"))
     assert cluster.state.work["same"].status is WorkStatus.COMPLETED
     assert cluster.state.models[digest_of("first")].config == CONFIG
-    assert queries.champion(cluster.restored().state, SLOW) == digest_of("first")
+    assert queries.champion_digest(cluster.restored().state, SLOW) == digest_of("first")
 
 
 @pytest.mark.parametrize(("level", "key"), [(3, SLOW), (4, "hex8_3p")])

@@ -29,8 +29,8 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence
-from statemachine.work.project_versions import selected_for
-from statemachine.work.window import window
+from statemachine.work.project_versions import version_for_new_job
+from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
@@ -93,12 +93,12 @@ def test_a_branch_inherits_everything_that_it_does_not_override():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), *played("after"), *played("own", key=SLOW))
     state = cluster.state
-    assert queries.champion(state, SLOW) == digest_of("first")
-    assert names(window(state, SLOW, 1_000)) == ["before", "own"]
-    assert names(window(state, CONFIG, 1_000)) == ["before", "after"]
+    assert queries.champion_digest(state, SLOW) == digest_of("first")
+    assert names(select_training_window(state, SLOW, 1_000)) == ["before", "own"]
+    assert names(select_training_window(state, CONFIG, 1_000)) == ["before", "after"]
     assert state.config(SLOW).training.stage.params == {"config": CONFIG, "learning_rate": "3e-4", "steps": "50"}
     assert state.config(SLOW).selfplay.stage.params == {"config": CONFIG}
-    assert (state.totals[SLOW].games, state.totals[SLOW].games_behind) == (10, 20)
+    assert (state.totals[SLOW].games, state.totals[SLOW].champion_game_count) == (10, 20)
 
 
 def test_inherited_settings_follow_the_parent_even_after_a_restart():
@@ -161,22 +161,22 @@ def test_its_models_are_rated_together_with_those_of_its_parent():
 def test_a_promotion_in_one_leaves_the_champion_of_the_other():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), *promoted("ours", "first", SLOW))
-    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
-    assert queries.champion(cluster.state, SLOW) == digest_of("ours")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion_digest(cluster.state, SLOW) == digest_of("ours")
     cluster.do(*promoted("theirs", "first"))
     for state in (cluster.state, cluster.restored().state):
-        assert queries.champion(state, CONFIG) == digest_of("theirs")
-        assert queries.champion(state, SLOW) == digest_of("ours")
+        assert queries.champion_digest(state, CONFIG) == digest_of("theirs")
+        assert queries.champion_digest(state, SLOW) == digest_of("ours")
         assert state.models[digest_of("first")].status is ModelStatus.FORMER
 
 
 def test_a_from_scratch_branch_has_the_games_but_no_champion():
     cluster = learning()
     cluster.do(StartBranches((spec(changes={"initial.params.channels": '"96"'}, anew=True),)))
-    assert queries.champion(cluster.state, SLOW) == ""
+    assert queries.champion_digest(cluster.state, SLOW) == ""
     totals = cluster.state.totals[SLOW]
-    assert (totals.generations, totals.new_games) == (0, 10)
-    assert names(window(cluster.state, SLOW, 1_000)) == ["before"]
+    assert (totals.generations, totals.untrained_game_count) == (0, 10)
+    assert names(select_training_window(cluster.state, SLOW, 1_000)) == ["before"]
 
 
 def test_branches_that_share_their_games_learn_from_those_of_their_group():
@@ -188,8 +188,8 @@ def test_branches_that_share_their_games_learn_from_those_of_their_group():
         )
     )
     cluster.do(*played("x", key=mine), *played("y", key=other), *played("z", key=alone), *played("later"))
-    assert names(window(cluster.state, mine, 1_000)) == ["before", "x", "y"]
-    assert names(window(cluster.state, alone, 1_000)) == ["before", "z"]
+    assert names(select_training_window(cluster.state, mine, 1_000)) == ["before", "x", "y"]
+    assert names(select_training_window(cluster.state, alone, 1_000)) == ["before", "z"]
 
 
 def test_its_jobs_run_its_own_version_of_the_project():
@@ -198,7 +198,7 @@ def test_its_jobs_run_its_own_version_of_the_project():
     cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")))
     cluster.do(StartBranches((spec(changes={}, version=NEW.digest),)), *played("ours", key=SLOW), *played("theirs"))
     assert [cluster.state.jobs[f"{name}.1"].version for name in ("ours", "theirs")] == [NEW.digest, OLD.digest]
-    assert selected_for(cluster.state, cluster.state.template(TEMPLATE), CONFIG) == OLD.digest
+    assert version_for_new_job(cluster.state, cluster.state.template(TEMPLATE), CONFIG) == OLD.digest
 
 
 def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_back():
@@ -211,24 +211,24 @@ def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_b
     ours = cluster.state.models[digest_of("second")]
     cluster.do(item("open", config=SLOW), TakeOverBranch(SLOW, "it learns faster"))
     state = cluster.state
-    assert queries.champion(state, CONFIG) == queries.champion(state, SLOW) == digest_of("second")
+    assert queries.champion_digest(state, CONFIG) == queries.champion_digest(state, SLOW) == digest_of("second")
     assert state.models[digest_of("second")].generation == 2
     assert state.config(CONFIG).training.stage.params["learning_rate"] == "3e-4"
     assert state.project("othello").selected == NEW.digest
-    assert names(window(state, CONFIG, 1_000)) == ["before", "ours"]
+    assert names(select_training_window(state, CONFIG, 1_000)) == ["before", "ours"]
     assert state.config(SLOW) is None
     assert state.work["open"].status is WorkStatus.CANCELLED
     assert cluster.do(TakeOverBranch(SLOW, "again"))["repeat"]
     cluster.do(TakeBackBranch(SLOW, "it was chance"))
     for state in (cluster.state, cluster.restored().state):
-        assert queries.champion(state, CONFIG) == digest_of("first")
+        assert queries.champion_digest(state, CONFIG) == digest_of("first")
         assert {name: state.settings[name].value for name in before} == before
-        assert names(window(state, CONFIG, 1_000)) == ["before"]
+        assert names(select_training_window(state, CONFIG, 1_000)) == ["before"]
         assert state.branches[SLOW].status is BranchStatus.RUNNING
-        assert queries.champion(state, SLOW) == digest_of("second")
+        assert queries.champion_digest(state, SLOW) == digest_of("second")
         assert state.models[digest_of("second")] == ours
     assert cluster.do(TakeOverBranch(SLOW, "no, it was none"))["champion"] == digest_of("second")
-    assert queries.champion(cluster.state, CONFIG) == digest_of("second")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("second")
 
 
 def test_undoing_a_take_over_resumes_a_branch_that_was_running():
@@ -269,9 +269,9 @@ def test_a_control_run_without_a_champion_changes_nothing_when_it_is_taken_over(
     before = dict(cluster.state.settings)
     cluster.do(StartBranches((spec(changes={}, control=True),)), TakeOverBranch(SLOW, "why not"))
     assert dict(cluster.state.settings) == before
-    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
     cluster.do(TakeBackBranch(SLOW, "why not"))
-    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 
 def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others():

@@ -8,7 +8,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtif
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
-from statemachine.experiments.heuristics import plan_name, player, weights
+from statemachine.experiments.heuristics import selfplay_weights_digest, weights_player_name, weights_test_name
 from statemachine.types import Format
 from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
 
@@ -21,11 +21,11 @@ def file(digest: str, kind: str = "heuristic", config: str = CONFIG) -> Register
 
 
 def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
-    return StartPlan(plan_name(digest), CONFIG, Format.SEQUENTIAL, (player(digest), opponent), 100)
+    return StartPlan(weights_test_name(digest), CONFIG, Format.SEQUENTIAL, (weights_player_name(digest), opponent), 100)
 
 
 def settle(cluster: Cluster, digest: str, winner: str) -> None:
-    cluster.do(file(digest), meeting(digest), EndPlan(plan_name(digest), "completed", winner=winner))
+    cluster.do(file(digest), meeting(digest), EndPlan(weights_test_name(digest), "completed", winner=winner))
 
 
 @pytest.mark.parametrize(
@@ -42,14 +42,17 @@ def test_weights_are_players_once_every_node_knows_that():
 
 def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
     cluster = given(*UPGRADED)
-    assert weights(cluster.state, CONFIG) == ""
-    settle(cluster, NEW, player(NEW))
-    assert weights(cluster.state, CONFIG) == NEW
+    assert selfplay_weights_digest(cluster.state, CONFIG) == ""
+    settle(cluster, NEW, weights_player_name(NEW))
+    assert selfplay_weights_digest(cluster.state, CONFIG) == NEW
     cluster.do(file(NEWER))
-    assert weights(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
-    cluster.do(meeting(NEWER, player(NEW)), EndPlan(plan_name(NEWER), "completed", winner=player(NEW)))
-    assert weights(cluster.state, CONFIG) == NEW, "the newer ones lost"
+    assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
+    cluster.do(
+        meeting(NEWER, weights_player_name(NEW)),
+        EndPlan(weights_test_name(NEWER), "completed", winner=weights_player_name(NEW)),
+    )
+    assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "the newer ones lost"
     cluster.do(DropHolder(NEW, "worker"))
-    assert weights(cluster.state, CONFIG) == ""
+    assert selfplay_weights_digest(cluster.state, CONFIG) == ""
     cluster.do(AddHolder(NEW, "worker"))
-    assert weights(cluster.state, CONFIG) == NEW
+    assert selfplay_weights_digest(cluster.state, CONFIG) == NEW

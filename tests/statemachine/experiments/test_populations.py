@@ -14,7 +14,7 @@ from statemachine.errors import Code
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
-from statemachine.work.window import totals_with_shared_games, window
+from statemachine.work.window import select_training_window, totals_with_shared_games
 from tests.statemachine.experiments.test_branches import RATE, learning, names, played, promoted, spec
 from tests.support.state_machine import CONFIG, Cluster, bound, digest_of, failed, item, participant, started, trained
 
@@ -46,8 +46,10 @@ def test_all_members_start_together_and_the_same_command_again_changes_nothing()
 def test_a_member_learns_from_the_games_of_all_and_counts_them():
     cluster = population()
     cluster.do(*played("x", key=WEAK), *played("y", 30, key=STRONG), *played("parents"))
-    assert names(window(cluster.state, WEAK, 1_000)) == ["before", "x", "y"]
-    assert [totals_with_shared_games(cluster.state, key).games_behind for key in (WEAK, STRONG, THIRD, CONFIG)] == [
+    assert names(select_training_window(cluster.state, WEAK, 1_000)) == ["before", "x", "y"]
+    assert [
+        totals_with_shared_games(cluster.state, key).champion_game_count for key in (WEAK, STRONG, THIRD, CONFIG)
+    ] == [
         50,
         50,
         50,
@@ -59,14 +61,14 @@ def test_a_member_learns_from_the_games_of_all_and_counts_them():
 def test_members_share_the_new_games_where_trainings_take_most_of_the_machines():
     cluster = population()
     cluster.do(*played("x", 60, key=WEAK))
-    assert totals_with_shared_games(cluster.state, STRONG).new_games == 70, "10 are those of the parent"
+    assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70, "10 are those of the parent"
     cluster.do(item("t", "training", WEAK), bound("t", "a"), started("t"))
     cluster.after(8_000, beating=("a",))
     cluster.do(failed("t"))
     found = totals_with_shared_games(cluster.state, STRONG)
-    assert (found.new_games, found.games_behind) == (70 // 3, 70)
+    assert (found.untrained_game_count, found.champion_game_count) == (70 // 3, 70)
     cluster.do(EndBranch(THIRD, "cancelled", "test"))
-    assert totals_with_shared_games(cluster.state, STRONG).new_games == 70 // 2
+    assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70 // 2
 
 
 def test_jobs_that_run_count_as_machine_time_of_their_member():
@@ -85,14 +87,14 @@ def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_lef
     cluster.do(item("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
     assert cluster.do(restart())
     for state in (cluster.state, cluster.restored().state):
-        assert queries.champion(state, WEAK) == queries.champion(state, STRONG) == digest_of("s")
+        assert queries.champion_digest(state, WEAK) == queries.champion_digest(state, STRONG) == digest_of("s")
         assert state.models[digest_of("w")].status is ModelStatus.FORMER
         assert state.models[digest_of("new")].status is ModelStatus.REJECTED
         assert state.work["open"].status is WorkStatus.CANCELLED
         assert state.config(WEAK).training.stage.params["learning_rate"] == "6e-4"
         assert state.branches[WEAK].since > state.models[digest_of("new")].seq
     cluster.do(*promoted("w2", "s", WEAK))
-    assert queries.champion(cluster.state, STRONG) == digest_of("s")
+    assert queries.champion_digest(cluster.state, STRONG) == digest_of("s")
 
 
 def test_a_failed_member_restarts_from_the_strongest_member():
@@ -103,7 +105,7 @@ def test_a_failed_member_restarts_from_the_strongest_member():
     row = cluster.state.branches[WEAK]
     assert (row.status, row.reason, row.finished_at_ms) == (BranchStatus.RUNNING, "", 0)
     assert (row.started_at_ms, row.spec.changes) == (cluster.state.now_ms, FASTER)
-    assert queries.champion(cluster.state, WEAK) == digest_of("s")
+    assert queries.champion_digest(cluster.state, WEAK) == digest_of("s")
 
 
 def test_a_round_counts_once_and_the_last_one_ends_the_population():
@@ -131,7 +133,7 @@ def test_only_running_members_take_part_in_a_round():
 def test_a_member_can_be_taken_over_like_any_branch():
     cluster = population()
     cluster.do(*promoted("s", "first", STRONG), restart(), TakeOverBranch(STRONG, "it is the strongest"))
-    assert queries.champion(cluster.state, CONFIG) == digest_of("s")
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("s")
     assert cluster.state.config(CONFIG).training.stage.params["learning_rate"] == "3e-4"
 
 

@@ -32,7 +32,7 @@ numbers = count()
 )
 def test_the_limit_is_three_times_the_median_and_at_least_the_floor(silences, floor, limit):
     row = Pace("selfplay", CONFIG, silences) if silences is not None else None
-    assert hung_jobs.limit_ms(row, floor) == limit
+    assert hung_jobs.hang_timeout_ms(row, floor) == limit
 
 
 def told(cluster: Cluster, work: str, games: int) -> RecordHeartbeats:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, StopJob
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
@@ -35,7 +35,7 @@ from tests.support.state_machine import (
 )
 def test_a_count_halves_with_each_half_life(count, half_lives, left):
     timing = Timing(failure_half_life_ms=1_000)
-    assert quarantine.decayed(count, 5_000, 5_000 + int(half_lives * 1_000), timing) == left
+    assert quarantine.decayed_count(count, 5_000, 5_000 + int(half_lives * 1_000), timing) == left
 
 
 def test_a_success_forgives_half_of_the_failures():
@@ -53,7 +53,7 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
     assert cluster.events("PeerHeld") == ["a"]
     cluster.do(item("next"))
     cluster.refuses_placement(bound("next", "a"), "held", 3)
-    explained = Reasons(cluster.state).explain_item(cluster.state.work["next"])
+    explained = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["next"])
     assert [(r.code, r.count) for r in explained.reasons] == [("held", 1)]
     cluster.refuses(ClaimWork("c1", "a"), Code.INELIGIBLE, cluster.state.peers["a"].held_reason)
     cluster.after(360_000, beating=("a",))

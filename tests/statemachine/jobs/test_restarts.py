@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec import UNSET
 
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.jobs import RestartJob, StopJob
 from statemachine.commands.peers import RecordHeartbeats
@@ -106,7 +106,7 @@ def test_the_clock_of_a_jobs_limit_goes_on_over_its_restarts() -> None:
 def test_why_says_how_often_it_was_started_again_and_what_it_failed_of() -> None:
     cluster = running()
     cluster.do(restarted(2))
-    why = Reasons(cluster.state).explain_item(cluster.state.work["w"])
+    why = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"])
     assert mentions(why.sentence, 2, "cuda", "CUDA error: lost")
 
 

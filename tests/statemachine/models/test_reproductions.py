@@ -14,7 +14,7 @@ from statemachine.models.registry import deletable_models
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
-from statemachine.work.project_versions import in_use
+from statemachine.work.project_versions import versions_in_use
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     CONFIG,
@@ -54,7 +54,7 @@ def test_a_kept_model_stays_with_its_item_its_games_and_its_version():
     cluster = cluster_with()
     assert cluster.do(KeepModel(MODEL, keep=True)) is True
     assert cluster.do(KeepModel(MODEL, keep=True)) is False
-    assert OLD.digest in in_use(cluster.state), "a project would drop the version"
+    assert OLD.digest in versions_in_use(cluster.state), "a project would drop the version"
     cluster.do(project(NEW))
     cluster.after(2 * MINUTE, beating=("a",))
     assert list(cluster.state.work) == ["t"]
@@ -96,7 +96,7 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
         first, work="again", work_type="reproduction", unique="", params={"steps": "9", "seed": "7"}
     )
     cluster.do(bound("again", "a"))
-    [found] = queries.assignments(cluster.state, "a")
+    [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.version == OLD, "the selected one is another"
     cluster.do(completed("again", counts={}, outputs=(model_file("other"),)))
     assert digest_of("other") in cluster.state.artifacts

@@ -2,7 +2,7 @@
 
 import pytest
 
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.alarms.rented_machines import TERMINATION_TIMEOUT_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rentals import machine_name_prefix, may_be_ours
@@ -34,9 +34,9 @@ def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> No
         {"rented-1": Rental("l4", 35, 0), "rented-2": Rental("l4", 35, 0, ending_ms=1)}, failures={"l4": 2, "h100": 1}
     )
     cluster = given(RaiseFeatureLevel(3), setting("machine/rented-2", ending), setting("rentals", kept))
-    assert {alarm.kind for alarm in alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
+    assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
     cluster.after(TERMINATION_TIMEOUT_MS + 1)
-    found = {alarm.kind: alarm.sentence for alarm in alarms(cluster.state)}
+    found = {alarm.kind: alarm.sentence for alarm in active_alarms(cluster.state)}
     assert "rented-1" in found["unknown_machines"]
     assert mentions(found["machines_not_ended"], "rented-2", 60)
     assert "--retry l4" in found["machines_without_node"]

@@ -59,7 +59,7 @@ def running(*more: object) -> Cluster:
 
 def test_the_next_attempt_on_another_node_is_given_the_checkpoint_and_who_has_it() -> None:
     cluster = running(saved("w"), failed("w", "preempted"), bound("w", "b"))
-    (assignment,) = queries.assignments(cluster.state, "b")
+    (assignment,) = queries.node_job_assignments(cluster.state, "b")
     assert assignment.checkpoint is not None
     assert (assignment.checkpoint.digest, assignment.checkpoint.size_bytes) == (ONE, 500)
     assert [peer for peer, _ in assignment.checkpoint.holders] == ["a"]
@@ -67,7 +67,7 @@ def test_the_next_attempt_on_another_node_is_given_the_checkpoint_and_who_has_it
 
 
 def test_a_first_attempt_has_none() -> None:
-    (assignment,) = queries.assignments(running().state, "a")
+    (assignment,) = queries.node_job_assignments(running().state, "a")
     assert assignment.checkpoint is None
 
 
@@ -76,7 +76,7 @@ def test_a_newer_checkpoint_takes_the_place_of_the_one_before() -> None:
     assert list(cluster.state.artifacts) == [TWO]
     assert cluster.state.artifacts[TWO].holders == ("b",)
     cluster.when(failed("w", "preempted"), bound("w", "a"))
-    (assignment,) = queries.assignments(cluster.state, "a")
+    (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert assignment.checkpoint is not None
     assert assignment.checkpoint.digest == TWO
 
@@ -140,7 +140,7 @@ LEVEL_4 = RaiseFeatureLevel(4)
 
 
 def kept(cluster: Cluster) -> list[str]:
-    return [row.digest for row in checkpoints.kept(cluster.state, cluster.state.work["w"])]
+    return [row.digest for row in checkpoints.retained_checkpoints(cluster.state, cluster.state.work["w"])]
 
 
 def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
@@ -202,7 +202,7 @@ def test_the_checkpoint_of_an_earlier_level_becomes_the_older_of_two() -> None:
 
 def test_the_older_checkpoint_is_assigned_when_the_newer_one_was_removed() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), ForgetArtifact(TWO, "a test"))
-    (assignment,) = queries.assignments(cluster.state, "a")
+    (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert assignment.checkpoint is not None
     assert assignment.checkpoint.digest == ONE
 
@@ -226,11 +226,14 @@ def test_a_job_whose_lease_lapsed_can_neither_save_nor_report() -> None:
 def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), RegisterArtifact(TWO, 5, "checkpoint", "", "a"))
     state = cluster.state
-    assert [checkpoints.is_managed(state, state.artifacts[digest]) for digest in (ONE, TWO)] == [True, False]
+    assert [checkpoints.is_deletable_checkpoint(state, state.artifacts[digest]) for digest in (ONE, TWO)] == [
+        True,
+        False,
+    ]
     results = tuple(Output(digest, digest, 7, "checkpoint") for digest in (THREE, FOUR, FIVE))
     cluster.do(completed("w", outputs=results), AddHolder(FIVE, "b"), AddHolder(TWO, "b"))
     assert set(state.artifacts) == {TWO, THREE, FOUR, FIVE}
-    assert not checkpoints.is_managed(state, state.artifacts[THREE])
+    assert not checkpoints.is_deletable_checkpoint(state, state.artifacts[THREE])
 
 
 def test_problems_become_events_and_a_loss_is_the_reason_of_the_item() -> None:

@@ -15,7 +15,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
-from statemachine.work.project_versions import MAX_LISTED_VERSIONS, PROJECT, in_use, with_version
+from statemachine.work.project_versions import MAX_LISTED_VERSIONS, PROJECT, add_and_select_version, versions_in_use
 from tests.support.messages import words_in
 from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
 
@@ -28,7 +28,7 @@ def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_f
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
     cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
     cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), item("w2"), bound("w2", "a"))
-    first, second = queries.assignments(cluster.state, "a")
+    first, second = queries.node_job_assignments(cluster.state, "a")
     assert (first.version, second.version) == (OLD, NEW)
     assert first.packed is not None
     assert first.packed.digest == OLD.digest
@@ -51,7 +51,7 @@ def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
 def test_a_job_without_a_known_project_has_no_version(template):
     cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), item("w1"))
     cluster.do(bound("w1", "a"))
-    [found] = queries.assignments(cluster.state, "a")
+    [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.job.version is UNSET
     assert found.version is found.packed is None
 
@@ -84,24 +84,24 @@ def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
     project, used = ProjectVersions((OLD,), selected=OLD.digest), {OLD.digest}
     made = [ProjectVersion(f"{number:064x}") for number in range(MAX_LISTED_VERSIONS + 2)]
     for one in made:
-        project = with_version(project, one, used)
+        project = add_and_select_version(project, one, used)
         assert project.selected == one.digest
     assert project.versions == (OLD, *made[3:])
-    again = with_version(project, replace(made[5], commit="c"), set(project.versions))
+    again = add_and_select_version(project, replace(made[5], commit="c"), set(project.versions))
     assert [one.digest for one in again.versions[-2:]] == [made[-1].digest, made[5].digest]
     assert len(again.versions) == MAX_LISTED_VERSIONS
-    back = with_version(replace(project, selected=made[3].digest), NEW, used)
+    back = add_and_select_version(replace(project, selected=made[3].digest), NEW, used)
     assert back.versions[:3] == (OLD, made[3], made[5])
 
 
 def test_versions_of_jobs_that_are_not_over_are_used():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
     cluster.do(item("w0"), bound("w0", "a"))
-    assert in_use(cluster.state) == set()
+    assert versions_in_use(cluster.state) == set()
     cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
-    assert in_use(cluster.state) == {OLD.digest}
+    assert versions_in_use(cluster.state) == {OLD.digest}
     cluster.do(completed("w1"))
-    assert in_use(cluster.state) == set()
+    assert versions_in_use(cluster.state) == set()
 
 
 def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():

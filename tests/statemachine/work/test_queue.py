@@ -190,6 +190,6 @@ def test_needs_and_defaults_are_what_the_item_said():
 
 def test_open_items_are_counted_by_type_config_and_status():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"))
-    count = cluster.state.index.open_items
+    count = cluster.state.index.count_open_items
     assert [count("selfplay", CONFIG, status) for status in (WorkStatus.PENDING, WorkStatus.CLAIMED)] == [1, 1]
     assert count("selfplay", "hex8_9p", WorkStatus.PENDING) == count("training", CONFIG, WorkStatus.PENDING) == 0

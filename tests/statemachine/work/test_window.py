@@ -11,7 +11,7 @@ from statemachine.errors import Code
 from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.eligibility import input_obstacle
-from statemachine.work.window import games_inputs
+from statemachine.work.window import name_window_inputs
 from tests.support.state_machine import CONFIG, Cluster, bound, claimed, digest_of, given, learnt, node, template
 
 INIT = Input("init", digest_of("init"))
@@ -30,9 +30,9 @@ def training(games: int) -> AddWork3:
 def test_an_agent_gets_every_file_of_a_large_window_also_after_a_snapshot() -> None:
     cluster = with_files(1_600)
     cluster.do(training(1_500), bound("t", "a"))
-    (assignment,) = queries.assignments(cluster.restored().state, "a")
+    (assignment,) = queries.node_job_assignments(cluster.restored().state, "a")
     names = [(f"games-{n - 100:04d}.db", digest_of(f"g{n}")) for n in range(100, 1_600)] + [("init", INIT.digest)]
-    assert list(assignment.inputs) == [queries.resolve(cluster.state, *name) for name in names]
+    assert list(assignment.inputs) == [queries.resolve_input(cluster.state, *name) for name in names]
 
 
 def test_a_worker_that_claims_the_item_gets_the_window() -> None:
@@ -53,10 +53,11 @@ def test_a_window_skips_lost_files_and_its_item_waits_for_one_that_is_lost_later
     cluster.do(DropHolder(digest_of("g1"), "b"), training(2))
     row = cluster.state.work["t"]
     assert row.window == (digest_of("g0"), digest_of("g2"))
-    assert input_obstacle(row, lambda digest: availability.is_unavailable(cluster.state, digest)) is None
+    assert input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)) is None
     cluster.do(DropHolder(digest_of("g0"), "a"))
     assert (
-        input_obstacle(row, lambda digest: availability.is_unavailable(cluster.state, digest)).code == "input_unserved"
+        input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)).code
+        == "input_unserved"
     )
 
 
@@ -74,5 +75,5 @@ def test_a_model_of_a_window_records_it_keeps_it_and_is_reproduced_from_it() -> 
 
 
 def test_the_names_of_more_than_ten_thousand_files_sort_in_their_order() -> None:
-    names = [file.name for file in games_inputs({}, [str(n) for n in range(10_001)])]
+    names = [file.name for file in name_window_inputs({}, [str(n) for n in range(10_001)])]
     assert names == sorted(set(names))

@@ -12,12 +12,12 @@ import logging
 from collections.abc import AsyncIterator
 from functools import partial
 
-from executors.agent.runner.steps.checkpoints import register, report_not_saved
+from executors.agent.runner.steps.checkpoints import register_checkpoint, report_not_saved
 from executors.agent.runner.steps.step import JobContext
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import Uploader, UploadFailed
-from statemachine.artifacts.replication import Copy
+from statemachine.artifacts.replication import PlannedCopy
 from statemachine.replica import ReplicaError
 from statemachine.work import checkpoints
 
@@ -34,7 +34,7 @@ FAILURES_BEFORE_REPORT = 3
 async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
     """Replicate the job's checkpoints for the duration of the `async with` block."""
     task = asyncio.create_task(CheckpointReplicator(runner).run(), name=f"checkpoints of {runner.job.job}")
-    task.add_done_callback(partial(_log_fault, runner.job.job))
+    task.add_done_callback(partial(_log_replication_error, runner.job.job))
     try:
         yield
     finally:
@@ -42,7 +42,7 @@ async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
         await asyncio.gather(task, return_exceptions=True)
 
 
-def _log_fault(job: str, task: asyncio.Task[None]) -> None:
+def _log_replication_error(job: str, task: asyncio.Task[None]) -> None:
     """Log an unexpected error. The job continues without replication."""
     if not task.cancelled() and (error := task.exception()):
         log.warning("event=checkpoint_not_saved job=%s error=%s", job, error, exc_info=error)
@@ -73,8 +73,8 @@ class CheckpointReplicator:
             await self._wait(attempted_s, RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf"))
             attempted_s = self._context.clock.boot_s()
             try:
-                await self._snapshot()
-                await self._upload()
+                await self._store_changed_checkpoint()
+                await self._upload_last_checkpoint()
             except (BadCheckpoint, UploadFailed, ReplicaError, OSError) as error:
                 failing_since_s = failing_since_s if failures else attempted_s
                 failures += 1
@@ -98,7 +98,7 @@ class CheckpointReplicator:
             if interval_s and remaining_s <= poll_s:
                 return
 
-    async def _snapshot(self) -> None:
+    async def _store_changed_checkpoint(self) -> None:
         """Store and register the checkpoint directory if it has changed. Raises BadCheckpoint and OSError."""
         runner, context = self._runner, self._context
         snapshot = await context.driver.snapshot_checkpoint(runner.folder, self._fingerprint)
@@ -108,31 +108,31 @@ class CheckpointReplicator:
             return
         packed = runner.folder.path / SNAPSHOT
         try:
-            digest, size_bytes = await context.on_disk(context.blobs.adopt, packed)
+            digest, size_bytes = await context.run_in_disk_pool(context.blobs.adopt, packed)
         finally:
-            await context.on_disk(packed.unlink, missing_ok=True)
-        if not await register(runner, digest, size_bytes):
+            await context.run_in_disk_pool(packed.unlink, missing_ok=True)
+        if not await register_checkpoint(runner, digest, size_bytes):
             return
         self._fingerprint, self._digest = snapshot.fingerprint, digest
         # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
         # copy.
-        if await context.on_disk((runner.folder.path / "checkpoint").is_dir):
-            await context.on_disk(runner.checkpoint.saved, digest)
+        if await context.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
+            await context.run_in_disk_pool(runner.checkpoint.saved, digest)
 
-    async def _upload(self) -> None:
+    async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""
         context, digest = self._context, self._digest
         if not digest or self._runner.orders.disowned:
             return
         targets = await context.read(partial(checkpoints.upload_targets, digest=digest))
         errors = []
-        with context.blobs.pinned([digest]):
-            path = await context.on_disk(context.blobs.path, digest)
+        with context.blobs.pin_files([digest]):
+            path = await context.run_in_disk_pool(context.blobs.path, digest)
             if path is None:
                 return  # The file was evicted, which the cluster allows only if another node has a copy.
-            size_bytes = (await context.on_disk(path.stat)).st_size
+            size_bytes = (await context.run_in_disk_pool(path.stat)).st_size
             for target in targets:
-                copy = Copy(digest, size_bytes, checkpoints.KIND, target.peer, target.address, sources=())
+                copy = PlannedCopy(digest, size_bytes, checkpoints.KIND, target.peer, target.address, sources=())
                 try:
                     await Uploader(context.transfers).send(path, copy)
                 except UploadFailed as error:

@@ -8,10 +8,10 @@ from functools import partial
 
 import msgspec
 
-from executors.agent.runner.steps.inputs import fetch
-from executors.agent.runner.steps.orders import Cancelled
+from executors.agent.runner.steps.inputs import fetch_input_file
+from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
-from executors.jobs.checkpoint_archive import BadCheckpoint, truncated_file
+from executors.jobs.checkpoint_archive import BadCheckpoint, find_truncated_file
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
@@ -33,9 +33,9 @@ async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
     newest, restored, errors = runner.assignment.checkpoint, None, []
     # On a restart, keep the directory: the failed process left newer files there than the checkpoint it started from.
     if newest is not None and runner.restarts.failure is None:
-        for candidate in await _candidates(runner, newest):
+        for candidate in await _list_restorable_checkpoints(runner, newest):
             try:
-                await _restore(runner, candidate)
+                await _fetch_and_unpack_checkpoint(runner, candidate)
             except (FetchFailed, BadCheckpoint) as error:
                 log.warning("event=checkpoint_lost job=%s digest=%s error=%s", runner.job.job, candidate.digest, error)
                 errors.append(f"{candidate.digest[:12]}: {error}")
@@ -47,10 +47,10 @@ async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
     if errors:
         outcome = f"resumes from the older checkpoint {restored.digest[:12]}" if restored else "starts without it"
         text = f"the latest checkpoint could not be restored, so the job {outcome} ({'; '.join(errors)})"
-        await runner.orders.interruptible(report_problem(runner, text, lost=True))
+        await runner.orders.await_interruptible_step(report_checkpoint_problem(runner, text, lost=True))
 
 
-async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
+async def _list_restorable_checkpoints(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
     """List the work item's checkpoints, newest first, with the nodes that store them."""
     with contextlib.suppress(ReplicaError):
         return await runner.context.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)) or [newest]
@@ -60,18 +60,21 @@ async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[Resolve
 def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInput]:
     work = state.work.get(work_id)
     return (
-        [queries.resolve(state, checkpoint.name, checkpoint.digest) for checkpoint in checkpoints.kept(state, work)]
+        [
+            queries.resolve_input(state, checkpoint.name, checkpoint.digest)
+            for checkpoint in checkpoints.retained_checkpoints(state, work)
+        ]
         if work
         else []
     )
 
 
-async def _restore(runner: JobContext, saved: ResolvedInput) -> None:
+async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput) -> None:
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
-    if not await runner.context.on_disk(runner.checkpoint.is_based_on, saved.digest):
+    if not await runner.context.run_in_disk_pool(runner.checkpoint.is_based_on, saved.digest):
         runner.report_starting()
-        packed = await runner.orders.interruptible(fetch(runner, saved))
-        await runner.context.on_disk(runner.checkpoint.unpack, packed, saved.digest)
+        packed = await runner.orders.await_interruptible_step(fetch_input_file(runner, saved))
+        await runner.context.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
 
 
 async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
@@ -83,25 +86,25 @@ async def save_checkpoint(runner: JobContext) -> None:
     """Store and register the contents of the checkpoint directory, so that the work item's next job can resume."""
     context, checkpoint = runner.context, runner.checkpoint
     try:
-        fetched = await runner.orders.interruptible(context.driver.checkpoint(runner.folder))
+        fetched = await runner.orders.await_interruptible_step(context.driver.checkpoint(runner.folder))
         if fetched is not None:
-            await context.on_disk(checkpoint.unpack, fetched, "")
-            await context.on_disk(fetched.unlink)  # The archive would count against the space for logs.
-        await _refuse_truncated(runner)
-        packed = await context.on_disk(checkpoint.pack, links=context.feature_level >= REPLICATION_LEVEL)
-    except Cancelled:
+            await context.run_in_disk_pool(checkpoint.unpack, fetched, "")
+            await context.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
+        await _reject_truncated_checkpoint(runner)
+        packed = await context.run_in_disk_pool(checkpoint.pack, links=context.feature_level >= REPLICATION_LEVEL)
+    except JobPreparationCancelled:
         return
     except (BadCheckpoint, OSError) as error:
         await report_not_saved(runner, str(error))
         return
-    if packed is not None and await register(runner, *packed):
-        await context.on_disk(checkpoint.saved, packed[0])
+    if packed is not None and await register_checkpoint(runner, *packed):
+        await context.run_in_disk_pool(checkpoint.saved, packed[0])
         context.saved()
 
 
-async def _refuse_truncated(runner: JobContext) -> None:
+async def _reject_truncated_checkpoint(runner: JobContext) -> None:
     """Raise BadCheckpoint if the process was killed while saving and the work item has an earlier checkpoint."""
-    truncated = await runner.context.on_disk(truncated_file, runner.checkpoint.path)
+    truncated = await runner.context.run_in_disk_pool(find_truncated_file, runner.checkpoint.path)
     if truncated is None:
         return
     with contextlib.suppress(ReplicaError):
@@ -109,9 +112,9 @@ async def _refuse_truncated(runner: JobContext) -> None:
             raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
 
 
-async def register(runner: JobContext, digest: str, size_bytes: int) -> bool:
+async def register_checkpoint(runner: JobContext, digest: str, size_bytes: int) -> bool:
     """Register a checkpoint archive under the job's fencing token. Return False if the cluster rejects it."""
-    with runner.context.blobs.pinned([digest]):  # The cluster may take a long time to respond.
+    with runner.context.blobs.pin_files([digest]):  # The cluster may take a long time to respond.
         accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
     if accepted:
         runner.context.made([digest])
@@ -121,10 +124,10 @@ async def register(runner: JobContext, digest: str, size_bytes: int) -> bool:
 async def report_not_saved(runner: JobContext, error: str) -> None:
     """Log why a checkpoint was not saved or uploaded, and report it to the cluster."""
     log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error)
-    await report_problem(runner, f"the checkpoint was not saved: {error}", lost=False)
+    await report_checkpoint_problem(runner, f"the checkpoint was not saved: {error}", lost=False)
 
 
-async def report_problem(runner: JobContext, text: str, *, lost: bool) -> None:
+async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool) -> None:
     """Report a checkpoint problem as a cluster event, if the feature level supports it."""
     if runner.context.feature_level >= REPLICATION_LEVEL:
         # The text may contain file names that are not valid UTF-8.

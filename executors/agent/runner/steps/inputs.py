@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
 from executors.storage.fetch import FetchFailed
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
@@ -19,24 +19,24 @@ async def fetch_inputs(runner: JobContext, start: PreparedJob) -> None:
         paths = {item.name: context.blobs.touch(item.digest) for item in inputs}
         return {name: path for name, path in paths.items() if path is not None}
 
-    start.files = await context.on_disk(stored) if inputs else {}
+    start.files = await context.run_in_disk_pool(stored) if inputs else {}
     missing = [item for item in inputs if item.name not in start.files]
     if missing:
         runner.report_starting()
-        fetching = asyncio.gather(*(fetch(runner, item) for item in missing))
+        fetching = asyncio.gather(*(fetch_input_file(runner, item) for item in missing))
         try:
-            paths = await runner.orders.interruptible(fetching)
+            paths = await runner.orders.await_interruptible_step(fetching)
         except FetchFailed as error:
-            raise NotStarted("infrastructure", str(error)) from error
+            raise JobStartError("infrastructure", str(error)) from error
         start.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
 
 
-async def fetch(runner: JobContext, item: ResolvedInput) -> Path:
+async def fetch_input_file(runner: JobContext, item: ResolvedInput) -> Path:
     """Fetch a file that the job needs and return its local path. Raises FetchFailed and OSError."""
 
     async def holders() -> ResolvedInput:
         with contextlib.suppress(ReplicaError):
-            return await runner.context.resolved(item.digest)
+            return await runner.context.resolve_file_holders(item.digest)
         return item
 
     return await runner.context.transfers.fetch(item, holders)

@@ -16,6 +16,6 @@ async def record_losses(runner: JobContext, end: JobOutcome | None = None) -> No
         return
     now_s = context.clock.wall_ms() / 1000
     try:
-        await context.on_disk(losses.look, now_s, ended=end is not None)
+        await context.run_in_disk_pool(losses.look, now_s, ended=end is not None)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)

@@ -9,11 +9,11 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-class Cancelled(Exception):  # noqa: N818
+class JobPreparationCancelled(Exception):  # noqa: N818
     """The job was reassigned or released while it was being prepared."""
 
 
-class Orders:
+class JobStopRequests:
     """The stop, release and disown requests for one job. Use it only from the agent's event loop."""
 
     def __init__(self) -> None:
@@ -36,9 +36,9 @@ class Orders:
     def check(self) -> None:
         """Raise Cancelled if the job process must not start."""
         if self.cancel_reason:
-            raise Cancelled(self.cancel_reason)
+            raise JobPreparationCancelled(self.cancel_reason)
 
-    async def interruptible(self, step: Awaitable[T]) -> T:
+    async def await_interruptible_step(self, step: Awaitable[T]) -> T:
         """Await `step`, and raise Cancelled if `interrupt` cancels it."""
         task: asyncio.Future[T] = asyncio.ensure_future(step)
         self._step = task
@@ -48,7 +48,7 @@ class Orders:
             current_task = asyncio.current_task()
             if not self.cancel_reason or (current_task is not None and current_task.cancelling()):
                 raise  # The agent itself is being stopped.
-            raise Cancelled(self.cancel_reason) from None
+            raise JobPreparationCancelled(self.cancel_reason) from None
         finally:
             self._step = None
 

@@ -7,17 +7,17 @@ from msgspec.structs import replace
 
 from executors.agent.interactive.play import BUILT_IN
 from executors.agent.interactive.stage_programs import (
-    NotFetched,
+    FileFetchError,
     ProgramUnavailable,
     StageProgram,
-    find,
+    find_stage_program,
     prepare_stage_program,
-    with_version,
+    program_for_code_version,
 )
-from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
-from executors.agent.version_match import Side
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
+from executors.agent.version_match import MatchSide
 from executors.engines import version_players
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 
@@ -34,19 +34,19 @@ async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
         player = spec.params.get(f"participant_{name}", "")
 
         def program(state: State, player: str = player) -> StageProgram:
-            stage_program = find(state, "play", "model", model_of(player), BUILT_IN)
-            return with_version(state, stage_program, version_players.version_prefix(player))
+            stage_program = find_stage_program(state, "play", "model", participant_model_digest(player), BUILT_IN)
+            return program_for_code_version(state, stage_program, version_players.version_prefix(player))
 
         try:
             stage_program = await context.read(program)
-            template, _ = await runner.orders.interruptible(
-                prepare_stage_program(context, stage_program, model_of(player))
+            template, _ = await runner.orders.await_interruptible_step(
+                prepare_stage_program(context, stage_program, participant_model_digest(player))
             )
-        except (NotFetched, ReplicaError) as error:
-            raise NotStarted("infrastructure", f"cannot fetch the engine of player {name}: {error}") from error
+        except (FileFetchError, ReplicaError) as error:
+            raise JobStartError("infrastructure", f"cannot fetch the engine of player {name}: {error}") from error
         except ProgramUnavailable as error:
-            raise NotStarted("user", f"player {name} cannot play: {error}") from error
-        sides.append(Side(template, stage_program.config, stage_program.params))
+            raise JobStartError("user", f"player {name} cannot play: {error}") from error
+        sides.append(MatchSide(template, stage_program.config, stage_program.params))
     start.template = replace(
         start.template, defaults={**start.template.defaults, "sides": msgspec.json.encode(sides).decode()}
     )

@@ -9,16 +9,16 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
-from executors.agent.reconcile import Phase
-from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
+from executors.agent.reconcile import LocalJobPhase
+from executors.agent.runner.steps.orders import JobPreparationCancelled
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
 from executors.process.shim_client import ShimOrder
-from executors.storage.file_copies import NotInstalled
-from executors.text.files import BadText
-from executors.threads import on_thread
+from executors.storage.file_copies import ProgramNotInstalled
+from executors.text.files import InvalidTextError
+from executors.threads import run_in_thread_pool
 from statemachine.feature_levels import without_later_defaults
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
@@ -31,7 +31,7 @@ _encode = msgspec.msgpack.Encoder().encode
 async def require_template(runner: JobContext, start: PreparedJob) -> None:
     if runner.assignment.template is None:
         name = runner.assignment.work.spec.template
-        raise NotStarted("user", f"the setting template/{name} does not exist; set it and retry the item")
+        raise JobStartError("user", f"the setting template/{name} does not exist; set it and retry the item")
     start.template = runner.assignment.template
 
 
@@ -41,25 +41,27 @@ async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
     template = start.template
     assert template is not None  # Checked by `require_template`.
     try:
-        start.order = await on_thread(context.starts, _write_order, runner, template, start)
+        start.order = await run_in_thread_pool(context.starts, _write_job_description, runner, template, start)
         checkpoint_archive = context.blobs.path(checkpoint.digest) if checkpoint else None
-        await runner.orders.interruptible(driver.populate(runner.folder, start.files, template, checkpoint_archive))
-    except NotInstalled as error:
+        await runner.orders.await_interruptible_step(
+            driver.populate(runner.folder, start.files, template, checkpoint_archive)
+        )
+    except ProgramNotInstalled as error:
         _handle_not_installed(runner, error)
     except (templates.TemplateError, BadInputName, ValueError) as error:
-        raise NotStarted("user", str(error)) from error
+        raise JobStartError("user", str(error)) from error
     except OSError as error:
-        raise NotStarted("infrastructure", f"cannot create the job directory: {error}") from error
+        raise JobStartError("infrastructure", f"cannot create the job directory: {error}") from error
 
 
-def _handle_not_installed(runner: JobContext, error: NotInstalled) -> NoReturn:
+def _handle_not_installed(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
     """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
     if runner.context.feature_level < PROGRAM_STATUS_LEVEL:
-        raise NotStarted("user", str(error)) from error
+        raise JobStartError("user", str(error)) from error
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_order(runner: JobContext, template: Template, start: PreparedJob) -> ShimOrder:
+def _write_job_description(runner: JobContext, template: Template, start: PreparedJob) -> ShimOrder:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     context, assignment = runner.context, runner.assignment
     program = context.driver.program_context(runner.folder)
@@ -85,28 +87,28 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
     assignment = _encode_assignment(runner.assignment)
     start_record = (*runner.key, assignment, str(path), context.boot_id, start_s)
     try:
-        await on_thread(context.starts, context.state_db.record_start_intent, *start_record)
+        await run_in_thread_pool(context.starts, context.state_db.record_start_intent, *start_record)
     except StateDbError as error:
-        raise NotStarted("infrastructure", f"cannot record the job's start: {error}") from error
+        raise JobStartError("infrastructure", f"cannot record the job's start: {error}") from error
     try:
         env_file = context.options.program_env_file
-        secrets = await on_thread(context.starts, secrets_file.read, env_file) if env_file is not None else {}
+        secrets = await run_in_thread_pool(context.starts, secrets_file.read, env_file) if env_file is not None else {}
         process = await driver.start(path, start.order, lease_ends_s, secrets)
-    except BadText as error:
+    except InvalidTextError as error:
         runner.release(str(error))  # The node reports this error and accepts no jobs until it is fixed.
-        raise Cancelled(runner.orders.cancel_reason) from error
-    except NotInstalled as error:
+        raise JobPreparationCancelled(runner.orders.cancel_reason) from error
+    except ProgramNotInstalled as error:
         _handle_not_installed(runner, error)
     except OSError as error:
-        raise NotStarted("infrastructure", f"cannot start the job's shim process: {error}") from error
+        raise JobStartError("infrastructure", f"cannot start the job's shim process: {error}") from error
     try:
-        await on_thread(context.starts, context.state_db.handle, *runner.key, process)
+        await run_in_thread_pool(context.starts, context.state_db.handle, *runner.key, process)
     except StateDbError as error:
         # The work item will be requeued, so its unrecorded process must not keep running.
         await driver.end(path, process)
         message = f"the job was killed because its start could not be recorded: {error}"
-        raise NotStarted("infrastructure", message) from error
-    runner.process, runner.phase = process, Phase.RUNNING
+        raise JobStartError("infrastructure", message) from error
+    runner.process, runner.phase = process, LocalJobPhase.RUNNING
     if runner.restarts.failure is None:
         runner.started_at_s = start_s
         context.started += 1

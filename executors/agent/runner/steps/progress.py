@@ -8,7 +8,7 @@ from executors.types import Progress
 from statemachine.settings.templates import Template
 
 
-class ProgressReports:
+class JobProgressTracker:
     """The progress totals of one run of a job process. The totals start from zero after each restart."""
 
     def __init__(self, folder: JobDir, template: Template | None) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from executors.agent.runner.steps.inputs import fetch
-from executors.agent.runner.steps.step import JobContext, NotStarted, PreparedJob, release_unrunnable_job
-from executors.jobs.project_build import BuildFailed, in_tree
+from executors.agent.runner.steps.inputs import fetch_input_file
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
+from executors.jobs.project_build import BuildFailed, template_in_built_tree
 from executors.storage.fetch import FetchFailed
-from executors.storage.packed_tree import BadTree
+from executors.storage.packed_tree import TreeArchiveError
 
 
 async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
@@ -18,19 +18,21 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
     name = template.project
     if version is None or packed is None:
         text = f"project/{name} had no version when the job was assigned; add one with `ringrift-node workload update`"
-        raise NotStarted("user", text)
+        raise JobStartError("user", text)
     projects = runner.context.projects
     if projects is None:
         text = f"project {name} cannot be deployed to an SSH host; install a node on the host"
         release_unrunnable_job(runner, version.digest, text, lasting=True)
     runner.report_starting()
     try:
-        tree = await runner.orders.interruptible(projects.tree(version, partial(fetch, runner, packed)))
-    except (FetchFailed, BuildFailed, BadTree, OSError) as error:
+        tree = await runner.orders.await_interruptible_step(
+            projects.tree(version, partial(fetch_input_file, runner, packed))
+        )
+    except (FetchFailed, BuildFailed, TreeArchiveError, OSError) as error:
         advice = "fix the project and run `ringrift-node workload update`, or roll back with `workload use previous`"
         if isinstance(error, FetchFailed):
             advice = "start a node that has a copy, or upload it again with `ringrift-node workload update`"
-            runner.context.programs.not_fetched(packed)
+            runner.context.programs.record_fetch_failure(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
-    start.template = in_tree(template, version, tree)
+    start.template = template_in_built_tree(template, version, tree)

@@ -16,10 +16,15 @@ import random
 
 import msgspec
 
-from executors.agent.reconcile import Phase
-from executors.agent.runner.restart_policy import FailedProgram, NoRestart, exited_without_stop_request, restart_delay_s
-from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestarts, PreparedJob
+from executors.agent.reconcile import LocalJobPhase
+from executors.agent.runner.restart_policy import (
+    ProcessFailureDetails,
+    RestartDenied,
+    exited_without_stop_request,
+    restart_delay_s,
+)
+from executors.agent.runner.steps.orders import JobPreparationCancelled
+from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestartState, PreparedJob
 from executors.agent.state_db import StateDbError
 from executors.process import shim_client
 from executors.results.outcome import Failure
@@ -35,21 +40,21 @@ MAX_RESTART_ERROR_CHARS = 1000
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def restart(runner: JobContext, end: JobOutcome) -> None:
+async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     """Schedule a restart of the failed process on this node, if the template and the cluster allow it."""
     template = runner.assignment.template
     policy = template.restart if template else None
     if end.failure is None or not end.collected or policy is None:
         return
     context, path, failure, restarts = runner.context, runner.folder.path, end.failure, runner.restarts
-    exit_record = await context.on_disk(shim_client.exit_record, path)
+    exit_record = await context.run_in_disk_pool(shim_client.read_exit_record, path)
     try:
-        all_exited = await runner.orders.interruptible(context.driver.end_leftovers(path))
-    except Cancelled:
+        all_exited = await runner.orders.await_interruptible_step(context.driver.end_leftovers(path))
+    except JobPreparationCancelled:
         return
     except OSError:
         all_exited = False  # The job's machine is unreachable.
-    failed = FailedProgram(
+    failed = ProcessFailureDetails(
         error_class=failure.error_class,
         restarts=restarts.count,
         by_itself=exited_without_stop_request(exit_record, runner.orders.stop_cause),
@@ -60,35 +65,35 @@ async def restart(runner: JobContext, end: JobOutcome) -> None:
     now_s = context.clock.boot_s()
     try:
         delay_s = restart_delay_s(policy, failed, now_s, random.random())
-        await _announce(runner, failure, now_s + delay_s)
-    except (NoRestart, StateDbError) as reason:
+        await _report_restart(runner, failure, now_s + delay_s)
+    except (RestartDenied, StateDbError) as reason:
         log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *runner.key, restarts.count, reason)
         return
     log.warning(
         "event=job_restart_waits job=%s fence=%d restart=%d of=%d wait_s=%.1f error_class=%s error=%s",
         *runner.key, runner.restarts.count, policy.attempts, delay_s, failure.error_class, failure.error[:200],
     )  # fmt: skip
-    runner.phase, runner.process, end.over = Phase.WAITING, None, True
+    runner.phase, runner.process, end.over = LocalJobPhase.WAITING, None, True
     context.freed(runner.job.gpus)
     context.wake()
 
 
-async def _announce(runner: JobContext, failure: Failure, due_s: float) -> None:
+async def _report_restart(runner: JobContext, failure: Failure, due_s: float) -> None:
     """Report a restart to the cluster and record it locally. Raises NoRestart if it is denied, and StateDbError."""
     count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "no error message"
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.context.clock.wall_ms())
-    if obstacle := _obstacle(await runner.report(command)):
-        raise NoRestart(obstacle)
+    if obstacle := _denial_reason_from_response(await runner.report(command)):
+        raise RestartDenied(obstacle)
     runner.context.state_db.waits(*runner.key, count, due_s, _encode(failure))
-    runner.restarts = LocalRestarts(count, failure, due_s)
+    runner.restarts = LocalRestartState(count, failure, due_s)
 
 
 async def wait_for_restart(runner: JobContext) -> None:
     """Wait until the job process may restart, or until the job is reassigned or released."""
     if not runner.orders.cancel_reason:
-        with contextlib.suppress(Cancelled):
-            await runner.orders.interruptible(runner.restarts.permitted.wait())
-    runner.phase = Phase.PREPARING
+        with contextlib.suppress(JobPreparationCancelled):
+            await runner.orders.await_interruptible_step(runner.restarts.permitted.wait())
+    runner.phase = LocalJobPhase.PREPARING
 
 
 async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
@@ -96,14 +101,16 @@ async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
     if runner.restarts.failure is None:
         return
     orders = runner.orders
-    orders.release_reason = await orders.interruptible(_restart_obstacle(runner)) or orders.release_reason
+    orders.release_reason = (
+        await orders.await_interruptible_step(_request_restart_denial_reason(runner)) or orders.release_reason
+    )
     orders.check()
     previous_dir, runner.restarts.due_s = runner.folder, 0.0
     runner.use_job_dir()
     await runner.context.driver.clear(previous_dir)
 
 
-async def _restart_obstacle(runner: JobContext) -> str:
+async def _request_restart_denial_reason(runner: JobContext) -> str:
     """Ask the cluster whether the process may restart. Return the reason if it must not, or an empty string.
 
     Without this check, a job that was reassigned during the restart delay would run here until this node learned of it.
@@ -111,10 +118,10 @@ async def _restart_obstacle(runner: JobContext) -> str:
     clock = runner.context.clock
     response = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
     lease_expired = clock.boot_s() >= runner.lease_ends_s
-    return _obstacle(response) or ("the job's lease has expired" if lease_expired else "")
+    return _denial_reason_from_response(response) or ("the job's lease has expired" if lease_expired else "")
 
 
-def _obstacle(response: Result | None) -> str:
+def _denial_reason_from_response(response: Result | None) -> str:
     """Return why a job must not continue, given the cluster's response to a report, or an empty string."""
     if not isinstance(response, Done):
         return response.detail if response is not None else "the job is no longer assigned to this node"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
-from executors.agent.runner.steps.orders import Cancelled
+from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.game_records import duplicates, importer
 from executors.jobs.job_dir import JobDir
@@ -22,13 +22,13 @@ from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
 
 
-async def collect(runner: JobContext, end: JobOutcome) -> None:
+async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
     """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
     template, driver, path = runner.assignment.template, runner.context.driver, runner.folder.path
     if not runner.orders.disowned and template is not None:
         try:
-            await runner.orders.interruptible(driver.collect(path, template))
-        except Cancelled:
+            await runner.orders.await_interruptible_step(driver.collect(path, template))
+        except JobPreparationCancelled:
             pass
         except OSError as error:
             end.failed(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
@@ -38,9 +38,9 @@ async def collect(runner: JobContext, end: JobOutcome) -> None:
         end.failure, end.over = None, True
 
 
-async def judge(runner: JobContext, end: JobOutcome) -> None:
+async def set_job_outcome(runner: JobContext, end: JobOutcome) -> None:
     if end.collected:
-        verdict = await runner.context.on_disk(determine_outcome, runner)
+        verdict = await runner.context.run_in_disk_pool(determine_outcome, runner)
         if isinstance(verdict, Failure):
             end.failed(verdict)
         else:
@@ -53,7 +53,7 @@ def determine_outcome(runner: JobContext) -> Success | Failure:
     assert template is not None  # A job cannot start without a template.
     run_result_command = partial(context.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(context.notice)
-    return job_results.judge_job(
+    return job_results.determine_job_outcome(
         runner.folder, work, template, runner.orders.stop_cause, run_result_command, notice=is_preempted
     )
 
@@ -70,14 +70,16 @@ async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
             end.failed(Failure("no_output", duplicate_error, end.success.exit_code))
 
 
-async def publish(runner: JobContext, end: JobOutcome) -> None:
+async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
     if end.success is not None:
         context, commit = runner.context, runner.folder.commit
         if commit and not runner.job.version and context.feature_level >= PROGRAM_STATUS_LEVEL:
             other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
-        report = await context.on_disk(_store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms)
+        report = await context.run_in_disk_pool(
+            _store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms
+        )
         if isinstance(report, Failure):
             end.failed(report)
         else:

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import NoReturn, Protocol
 
 from executors.agent.context import AgentContext
-from executors.agent.reconcile import Phase
-from executors.agent.runner.steps.orders import Cancelled, Orders
-from executors.jobs.job_dir import Checkpoint, JobDir
+from executors.agent.reconcile import LocalJobPhase
+from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
+from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
 from executors.results.outcome import Failure, Success
@@ -25,7 +25,7 @@ from statemachine.settings.templates import Template
 
 
 @dataclass
-class LocalRestarts:
+class LocalRestartState:
     """The restart state of one job on this node."""
 
     #: Number of restarts, including a pending restart.
@@ -49,13 +49,13 @@ class JobContext(Protocol):
     context: AgentContext
     assignment: Assignment
     job: Job
-    checkpoint: Checkpoint
+    checkpoint: CheckpointDirectory
     folder: JobDir
     losses: LossRecorder | None
-    orders: Orders
-    phase: Phase
+    orders: JobStopRequests
+    phase: LocalJobPhase
     process: ProcessIdentity | None
-    restarts: LocalRestarts
+    restarts: LocalRestartState
     started_at_s: float
 
     @property
@@ -73,7 +73,7 @@ class JobContext(Protocol):
     async def report(self, command: Command) -> Result | None: ...
 
 
-class NotStarted(Exception):  # noqa: N818
+class JobStartError(Exception):
     """The job process could not be started."""
 
     def __init__(self, error_class: str, error: str) -> None:
@@ -94,7 +94,7 @@ def release_unrunnable_job(
         lasting = True  # Wait until one of the paths exists. A path inside the job's own directory would never appear.
     context.programs.failed(name, reason, context.clock.boot_s(), template, paths, lasting=lasting)
     runner.release(reason)
-    raise Cancelled(runner.orders.cancel_reason)
+    raise JobPreparationCancelled(runner.orders.cancel_reason)
 
 
 @dataclass

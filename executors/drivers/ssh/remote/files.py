@@ -21,7 +21,7 @@ from executors.process import shim
 CHECKPOINT_ARCHIVE = "checkpoint.tar"
 
 
-class Superseded(Exception):  # noqa: N818
+class HostClaimedByOtherAgent(Exception):  # noqa: N818
     """Another agent has claimed the host."""
 
 
@@ -35,7 +35,7 @@ class HostDir:
         self.checkpoints = self.path / "checkpoints"
         for directory in (self.path, self.files, self.checkpoints):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        process_control.private_dir(self.jobs)
+        process_control.ensure_private_dir(self.jobs)
         self._incarnation = -1
 
     def job(self, name: str) -> Path:
@@ -60,24 +60,24 @@ class HostDir:
     def claim(self, incarnation: int) -> None:
         """Take exclusive ownership of the host. Raises Superseded if a newer agent has claimed it."""
         with self.alone("owner"):
-            owner = self._owner()
+            owner = self._owner_incarnation()
             if owner > incarnation:
-                raise Superseded(
+                raise HostClaimedByOtherAgent(
                     f"this host is claimed by agent incarnation {owner}, which is newer than {incarnation}"
                 )
             shim.write_atomically(str(self.path / "owner"), json.dumps({"incarnation": incarnation}))
             self._incarnation = incarnation
 
     @contextlib.contextmanager
-    def owned(self) -> Iterator[None]:
+    def hold_ownership_lock(self) -> Iterator[None]:
         """Prevent other agents from claiming the host during the block. Raises Superseded if one already has."""
         with self.alone("owner"):
-            if self._owner() != self._incarnation:
-                raise Superseded("another agent has claimed this host")
+            if self._owner_incarnation() != self._incarnation:
+                raise HostClaimedByOtherAgent("another agent has claimed this host")
             yield
 
-    def _owner(self) -> int:
-        owner = shim.read_record(str(self.path / "owner")) or {}
+    def _owner_incarnation(self) -> int:
+        owner = shim.read_json_record(str(self.path / "owner")) or {}
         return int(owner.get("incarnation", -1))
 
     @contextlib.contextmanager
@@ -121,14 +121,14 @@ def pack_checkpoint(folder: Path) -> int:
 def delete_old_checkpoints(root: HostDir, retention_s: float) -> None:
     """Delete checkpoints that no job uses and that have not been modified within the retention period."""
     used = {(job / "checkpoint").resolve().name for job in root.jobs.iterdir()}
-    checkpoint_archive.delete_old(root.checkpoints, used, retention_s)
+    checkpoint_archive.delete_old_checkpoints(root.checkpoints, used, retention_s)
 
 
-class WrongDigest(Exception):  # noqa: N818
+class DigestMismatch(Exception):  # noqa: N818
     """A file's contents do not match its digest."""
 
 
-class InputFiles:
+class InputFileCache:
     """The cache of job input files, which are named by SHA-256 digest."""
 
     def __init__(self, root: HostDir) -> None:
@@ -160,12 +160,12 @@ class InputFiles:
         os.truncate(partial, size)
         if sha256(partial) != digest:
             partial.unlink()
-            raise WrongDigest(f"the uploaded file does not match its digest {digest}")
+            raise DigestMismatch(f"the uploaded file does not match its digest {digest}")
         partial.chmod(0o444)
         partial.replace(path)
         return {}
 
-    def tidy(self, max_bytes: int, max_partial_age_s: float) -> int:
+    def evict_unused_files(self, max_bytes: int, max_partial_age_s: float) -> int:
         """Evict unused files in LRU order, and delete stale partial uploads. Return the bytes that remain in use."""
         entries, now = [], time.time()
         with contextlib.suppress(FileNotFoundError):

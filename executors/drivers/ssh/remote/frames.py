@@ -30,6 +30,6 @@ def read_frame(stream: BinaryIO) -> tuple[dict[str, Any], bytes] | None:
     return json.loads(header), body
 
 
-def frame(header: dict[str, Any], body: bytes = b"") -> bytes:
+def encode_frame(header: dict[str, Any], body: bytes = b"") -> bytes:
     text = json.dumps(header).encode()
     return LENGTHS.pack(len(text), len(body)) + text + body

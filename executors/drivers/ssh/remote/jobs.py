@@ -27,7 +27,7 @@ SQLITE_SIDECAR_SUFFIXES = ("-wal", "-shm", "-journal")
 MAX_OUTPUT_FILES = 4096
 
 
-class Jobs:
+class JobRequestHandler:
     def __init__(self, root: HostDir, boot_id: str) -> None:
         self._root = root
         self._boot_id = boot_id
@@ -53,7 +53,7 @@ class Jobs:
                 remove_tree(folder)
             folder.mkdir(mode=0o700)
             checkpoint_dir = self._root.checkpoint(checkpoint)
-            if packed and not checkpoint_archive.continues_from(checkpoint_dir, packed):
+            if packed and not checkpoint_archive.is_directory_up_to_date(checkpoint_dir, packed):
                 checkpoint_archive.unpack(self._root.file(packed), checkpoint_dir, packed)
             commit = process_control.create_job_dir(folder, private, tree, checkpoint_dir, leave_out)
             for file, text in texts.items():
@@ -69,7 +69,7 @@ class Jobs:
     ) -> dict[str, Any]:
         """Start a job's shim. A retried request returns the shim that the first request started."""
         folder = self._root.job(name)
-        with self._root.alone(folder.name), self._root.owned():
+        with self._root.alone(folder.name), self._root.hold_ownership_lock():
             if (folder / "order.json").exists():
                 time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
                 if running_shim := process_control.find_shim(folder, self._boot_id):
@@ -77,15 +77,15 @@ class Jobs:
                 if (folder / "exit.json").exists():
                     return {"pid": os.getpid(), "ticks": 0}
             process_control.require_program(order["argv"], order["cwd"], order["env"])
-            process = process_control.start(folder, order, lease, self._boot_id, secrets or {})
-        threading.Thread(target=_reap, args=(process.pid,), daemon=True).start()
+            process = process_control.start_shim(folder, order, lease, self._boot_id, secrets or {})
+        threading.Thread(target=_reap_shim, args=(process.pid,), daemon=True).start()
         return {"pid": process.pid, "ticks": process.ticks}
 
     def do_find(self, name: str, pid: int, ticks: int) -> dict[str, Any]:
         """Find a job's running shim. If the known PID is 0, search process environments for it."""
         folder = self._root.job(name)
         recorded_process = ProcessIdentity(self._boot_id, pid, ticks)
-        process = recorded_process if process_control.alive(recorded_process, self._boot_id) else None
+        process = recorded_process if process_control.is_process_alive(recorded_process, self._boot_id) else None
         if not pid:
             process = process_control.find_shim(folder, self._boot_id)
         ended = (folder / "exit.json").exists()
@@ -101,12 +101,16 @@ class Jobs:
             folder = self._root.job(name)
             process = ProcessIdentity(self._boot_id, request["pid"], request["ticks"])
             # Check before reading the files, so that the output of an exited job is complete.
-            alive = process_control.alive(process, self._boot_id)
+            alive = process_control.is_process_alive(process, self._boot_id)
             if alive and request["lease"]:
                 with contextlib.suppress(OSError):
                     shim.write_lease(str(folder), request["lease"])
             if alive and request["signal"]:
-                send_signal = process_control.stop if request["signal"] == "stop" else process_control.kill
+                send_signal = (
+                    process_control.request_graceful_stop
+                    if request["signal"] == "stop"
+                    else process_control.request_job_kill
+                )
                 with contextlib.suppress(OSError):
                     send_signal(process, self._boot_id)
             files = {}
@@ -116,17 +120,22 @@ class Jobs:
                 parts.append(data)
                 files[file] = (start, len(data), size)
             statuses[name] = {"alive": alive, "files": files}
-        response = {"boot_id": self._boot_id, "boot_s": shim.boot_s(), "disk": self._root.disk(), "jobs": statuses}
+        response = {
+            "boot_id": self._boot_id,
+            "boot_s": shim.seconds_since_boot(),
+            "disk": self._root.disk(),
+            "jobs": statuses,
+        }
         return response, b"".join(parts)
 
     def do_end(self, name: str, pid: int, ticks: int, obey: bool) -> dict[str, Any]:
         """Kill a job through its shim. If `obey` is false, the shim ignores signals and is killed directly."""
         folder, process = self._root.job(name), ProcessIdentity(self._boot_id, pid, ticks)
-        terminate = process_control.end if obey else process_control.force_kill
+        terminate = process_control.kill_shim_and_job if obey else process_control.force_kill
         return {"ended": terminate(process, folder, self._boot_id)}
 
     def do_end_leftovers(self, name: str) -> dict[str, Any]:
-        return {"ended": process_control.end_leftovers(self._root.job(name), self._boot_id)}
+        return {"ended": process_control.kill_leftover_processes(self._root.job(name), self._boot_id)}
 
     def do_drop(self, name: str, checkpoint: str = "") -> dict[str, Any]:
         """Kill a job's remaining processes and delete its directory."""
@@ -134,8 +143,8 @@ class Jobs:
         with self._root.alone(folder.name):  # Wait until the job is not being created or started.
             if folder.exists():
                 if running_shim := process_control.find_shim(folder, self._boot_id):
-                    process_control.end(running_shim, folder, self._boot_id)
-                process_control.end_leftovers(folder, self._boot_id)
+                    process_control.kill_shim_and_job(running_shim, folder, self._boot_id)
+                process_control.kill_leftover_processes(folder, self._boot_id)
                 remove_tree(folder)
         if checkpoint:
             remove_tree(self._root.checkpoint(checkpoint))
@@ -179,7 +188,7 @@ class Jobs:
         return {}, process_control.run_result_command(self._root.job(name), argv, limit_s, MAX_BODY_BYTES)
 
 
-def _reap(pid: int) -> None:
+def _reap_shim(pid: int) -> None:
     """Reap a shim, which would otherwise remain a zombie until the connection closes."""
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, 0)

@@ -12,14 +12,20 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from executors.drivers.ssh.remote.files import HostDir, InputFiles, Superseded, WrongDigest, delete_old_checkpoints
-from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
-from executors.drivers.ssh.remote.jobs import Jobs
+from executors.drivers.ssh.remote.files import (
+    DigestMismatch,
+    HostClaimedByOtherAgent,
+    HostDir,
+    InputFileCache,
+    delete_old_checkpoints,
+)
+from executors.drivers.ssh.remote.frames import HELLO, encode_frame, read_frame
+from executors.drivers.ssh.remote.jobs import JobRequestHandler
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.machine import cgroups
 from executors.process import control as process_control
 from executors.process import shim
-from executors.storage.file_copies import NotInstalled
+from executors.storage.file_copies import ProgramNotInstalled
 
 #: The server exits after this long without a request, because a connection can drop silently.
 IDLE_TIMEOUT_S = 120
@@ -28,18 +34,20 @@ SLOW_REQUESTS = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify"
 SLOW_THREADS = 4
 THREADS = 16
 #: Exceptions that are reported to the gateway node by name.
-NAMED_ERRORS = (Superseded, WrongDigest, NotInstalled, process_control.ResultCommandError)
+NAMED_ERRORS = (HostClaimedByOtherAgent, DigestMismatch, ProgramNotInstalled, process_control.ResultCommandError)
 REQUEST_ERRORS = (OSError, ValueError, TypeError, AttributeError, LookupError, EOFError, BadCheckpoint, *NAMED_ERRORS)
 
 
 class HostServer:
-    """Runs each request NAME on a thread, using the `do_NAME` method of this class, `InputFiles` or `Jobs`."""
+    """Runs each request NAME on a thread, using the `do_NAME` method of this class, `InputFileCache` or
+    `JobRequestHandler`.
+    """
 
     def __init__(self, root: str, out: BinaryIO) -> None:
         self.root = HostDir(root)
         self._boot_id = _boot_id()
-        self.inputs = InputFiles(self.root)
-        self.jobs = Jobs(self.root, self._boot_id)
+        self.inputs = InputFileCache(self.root)
+        self.jobs = JobRequestHandler(self.root, self._boot_id)
         parts = (self, self.inputs, self.jobs)
         self._handlers = {name: getattr(part, name) for part in parts for name in dir(part) if name.startswith("do_")}
         self._out = out
@@ -74,7 +82,7 @@ class HostServer:
             kind = type(error).__name__ if isinstance(error, NAMED_ERRORS) else generic_kind
             response = {"error": kind, "text": str(error)}
         with self._write_lock:
-            self._out.write(frame({"id": request_id, **response}, response_body))
+            self._out.write(encode_frame({"id": request_id, **response}, response_body))
             self._out.flush()
 
     def do_hello(self) -> dict[str, Any]:
@@ -82,7 +90,7 @@ class HostServer:
         hidden_prefixes = ("SSH_", "RINGRIFT_")
         return {
             "boot_id": self._boot_id,
-            "boot_s": shim.boot_s(),
+            "boot_s": shim.seconds_since_boot(),
             "root": str(self.root.path),
             "python": sys.executable,
             "version": platform.python_version(),
@@ -125,7 +133,7 @@ class HostServer:
 
     def do_tidy(self, files_bytes: int, checkpoints_s: float) -> dict[str, Any]:
         """Evict unused inputs in LRU order, and delete old checkpoints."""
-        remaining_bytes = self.inputs.tidy(files_bytes, checkpoints_s)
+        remaining_bytes = self.inputs.evict_unused_files(files_bytes, checkpoints_s)
         delete_old_checkpoints(self.root, checkpoints_s)
         return {"files_bytes": remaining_bytes}
 

@@ -23,35 +23,41 @@ from click.exceptions import Exit
 
 from executors.drivers.ssh.login import resolve_host_name
 from executors.text import files as text_files
-from ringrift_cluster.cli.commands.certs import files_of, issue_files, make_authority_files, read_pair, write_files
+from ringrift_cluster.cli.commands.certs import (
+    certificate_and_key_paths,
+    issue_node_certificate,
+    make_authority_files,
+    read_key_pair,
+    write_files,
+)
 from ringrift_cluster.cli.commands.fleet.install import (
     NamedMachine,
+    empty_join_token,
     install_all,
-    no_token,
-    node_settings,
-    record,
+    parse_node_settings,
+    record_in_inventory,
     require_wheel,
     resolve_machine,
-    trusted,
+    trust_host_keys,
 )
-from ringrift_cluster.cli.commands.tokens import create_into
+from ringrift_cluster.cli.commands.tokens import create_token_file
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
     EXIT_REFUSED,
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     fail,
     file_error,
 )
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.client import Client, Unreachable
 from ringrift_cluster.client.defaults import OwnCluster, why_elsewhere
-from ringrift_cluster.config.members import SettingsError, parse_cluster
+from ringrift_cluster.config.members import SettingsError, parse_voter_list
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.founding import founding_voters
-from ringrift_cluster.fleet.install import Installed, InstallSpec
-from ringrift_cluster.fleet.ssh import Access, ssh_target
+from ringrift_cluster.fleet.install import InstallResult, InstallSpec
+from ringrift_cluster.fleet.ssh import SshAccessOptions, ssh_target
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.security.certs import make_browser_authority
@@ -79,7 +85,7 @@ class CreatedCluster(msgspec.Struct, frozen=True):
 
 def create_cluster(
     hosts: list[str],
-    ssh_access: Access,
+    ssh_access: SshAccessOptions,
     *,
     accept_new: bool,
     known: Path | None,
@@ -95,19 +101,19 @@ def create_cluster(
     cluster_files = OwnCluster.here()
     try:
         targets = _resolve_machines(hosts, known)
-        overrides = node_settings(settings, known=True)
+        overrides = parse_node_settings(settings, known=True)
         addresses = {target.name: resolve_host_name(ssh_target(target.machine, ssh_access)) for target in targets}
         voters = founding_voters(addresses, tuple(filter(None, re.split(r"[,\s]+", cluster))), overrides)
         _reject_different_cluster(cluster_files, voters)
     except (ValueError, SettingsError, OSError) as error:
         raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
     try:
-        created = _create(
+        created = _deploy_new_cluster(
             cluster_files, targets, voters, ssh_access, overrides, extra, accept_new=accept_new, as_json=as_json
         )
     except KeyboardInterrupt:
         raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
-    emit(created, as_json, created_lines)
+    emit(created, as_json, format_created_cluster)
     if created.missing:
         raise Exit(EXIT_REFUSED)
 
@@ -118,7 +124,7 @@ def _resolve_machines(hosts: list[str], hosts_path: Path | None) -> list[NamedMa
     if hosts_path is not None:
         try:
             machines = hosts_file.read(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
-        except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
+        except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
             raise ValueError(f"{hosts_path} cannot be read: {file_error(error)}") from error
         fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
     targets = [resolve_machine(text, fleet) for text in hosts]
@@ -139,11 +145,11 @@ def _reject_different_cluster(cluster_files: OwnCluster, voters: tuple[str, ...]
         )
 
 
-def _create(
+def _deploy_new_cluster(
     cluster_files: OwnCluster,
     targets: list[NamedMachine],
     voters: tuple[str, ...],
-    ssh_access: Access,
+    ssh_access: SshAccessOptions,
     settings: Mapping[str, Any],
     extra: str,
     *,
@@ -152,13 +158,13 @@ def _create(
 ) -> CreatedCluster:
     existing: dict[str, MachineView] = {}
     if cluster_files.addresses():
-        with _cluster(cluster_files) as client:
+        with _connect_to_cluster(cluster_files) as client:
             existing = {view.name: view for view in client.fleet().machines}
-    pending, installed = [target for target in targets if target.name not in existing], dict[str, Installed]()
+    pending, installed = [target for target in targets if target.name not in existing], dict[str, InstallResult]()
     if pending:
-        pending = trusted(pending, ssh_access, accept_new=accept_new)
-        installed = _install(cluster_files, pending, voters, ssh_access, settings, extra, as_json=as_json)
-        members = parse_cluster(voters)
+        pending = trust_host_keys(pending, ssh_access, accept_new=accept_new)
+        installed = _install_voters(cluster_files, pending, voters, ssh_access, settings, extra, as_json=as_json)
+        members = parse_voter_list(voters)
         if (ready := len(targets) - len(pending) + len(installed)) <= len(targets) // 2:
             raise fail(
                 f"only {ready} of {len(targets)} voters are ready, which is not a majority. Fix the errors above, check"
@@ -167,10 +173,10 @@ def _create(
                 EXIT_REFUSED,
             )
         cluster_files.keep_addresses(f"https://{member.address}" for member in members)
-    with _cluster(cluster_files) as client:
-        record(client, pending, installed, keep_folder=bool(ssh_access.root))
+    with _connect_to_cluster(cluster_files) as client:
+        record_in_inventory(client, pending, installed, keep_folder=bool(ssh_access.root))
         if not cluster_files.token.exists():
-            _make_token(client, cluster_files)
+            _create_operator_token(client, cluster_files)
         unreachable = {row.node_id for row in client.voters().voters if row.state == "silent"}
     names = [target.name for target in targets]
     gpu = next(name for number in count(1) if (name := f"gpu-{number}") not in existing)
@@ -195,9 +201,9 @@ def _create(
 
 
 @contextmanager
-def _cluster(cluster_files: OwnCluster) -> Iterator[Client]:
+def _connect_to_cluster(cluster_files: OwnCluster) -> Iterator[Client]:
     """Connect to the running cluster, using the root token until the operator has a personal token."""
-    with CliCall(
+    with CliContext(
         cluster_files.addresses(), token_file=None if cluster_files.token.exists() else cluster_files.root_token
     ).connect() as client:
         try:
@@ -210,26 +216,30 @@ def _cluster(cluster_files: OwnCluster) -> Iterator[Client]:
             ) from error
 
 
-def _install(
+def _install_voters(
     cluster_files: OwnCluster,
     left: list[NamedMachine],
     voters: tuple[str, ...],
-    ssh_access: Access,
+    ssh_access: SshAccessOptions,
     settings: Mapping[str, Any],
     extra: str,
     *,
     as_json: bool,
-) -> dict[str, Installed]:
+) -> dict[str, InstallResult]:
     """Install voters and return those that are ready. A new cluster starts only if every installation succeeds."""
     is_resuming = cluster_files.voters.exists()
     if not is_resuming:
-        _make_files(cluster_files, voters)
+        _create_cluster_credentials(cluster_files, voters)
     wheel = require_wheel("")
     orders = {
-        target.name: InstallSpec(wheel, voters, extra, settings, _files(cluster_files, target.name), founds=True)
+        target.name: InstallSpec(
+            wheel, voters, extra, settings, _read_voter_credentials(cluster_files, target.name), founds=True
+        )
         for target in left
     }
-    prepared = asyncio.run(install_all(left, orders, ssh_access, len(left), no_token, as_json=as_json, start=False))
+    prepared = asyncio.run(
+        install_all(left, orders, ssh_access, len(left), empty_join_token, as_json=as_json, start=False)
+    )
     if len(prepared) < len(left) and not is_resuming:
         missing = ", ".join(target.name for target in left if target.name not in prepared)
         raise fail(
@@ -239,41 +249,43 @@ def _install(
         )
     write_files((cluster_files.voters, "\n".join(voters).encode(), 0o600))
     left = [target for target in left if target.name in prepared]
-    return asyncio.run(install_all(left, orders, ssh_access, len(orders), no_token, as_json=as_json))
+    return asyncio.run(install_all(left, orders, ssh_access, len(orders), empty_join_token, as_json=as_json))
 
 
-def _make_token(client: Client, cluster_files: OwnCluster) -> None:
+def _create_operator_token(client: Client, cluster_files: OwnCluster) -> None:
     """Create the operator's personal token, which can be revoked and identifies the operator in events."""
     draft = cluster_files.folder / "token.new"
     draft.unlink(missing_ok=True)
     user = re.sub(r"[^A-Za-z0-9]+", "-", getpass.getuser()).strip("-")
-    create_into(client, NewToken(name=f"admin-{user}-{secrets.token_hex(2)}", scope=Scope.ADMIN), draft)
+    create_token_file(client, NewToken(name=f"admin-{user}-{secrets.token_hex(2)}", scope=Scope.ADMIN), draft)
     draft.rename(cluster_files.token)
 
 
-def _make_files(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
+def _create_cluster_credentials(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
     """Create the CA, a certificate for each voter, and the root token."""
     cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not cluster_files.ca.exists():
         make_authority_files(cluster_files.certs, AUTHORITY, AUTHORITY_DAYS)
     if not cluster_files.root_token.exists():
         write_files((cluster_files.root_token, generate_secret().encode(), 0o600))
-    members = parse_cluster(voters)
+    members = parse_voter_list(voters)
     for member in members:
-        issue_files(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
+        issue_node_certificate(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
     hosts = [member.host for member in members]
-    trusted_by_browsers = make_browser_authority(read_pair(cluster_files.certs, "ca"), hosts, dt.datetime.now(dt.UTC))
+    trusted_by_browsers = make_browser_authority(
+        read_key_pair(cluster_files.certs, "ca"), hosts, dt.datetime.now(dt.UTC)
+    )
     write_files((cluster_files.browser_ca, trusted_by_browsers, 0o644))
 
 
-def _files(cluster_files: OwnCluster, node: str) -> dict[str, bytes]:
+def _read_voter_credentials(cluster_files: OwnCluster, node: str) -> dict[str, bytes]:
     """Read the token and TLS files that a voter needs, keyed by setting name."""
-    cert, key = files_of(cluster_files.certs, node)
+    cert, key = certificate_and_key_paths(cluster_files.certs, node)
     paths = {"auth_token_file": cluster_files.root_token, "tls_ca": cluster_files.ca, "tls_cert": cert, "tls_key": key}
     return {name: path.read_bytes() for name, path in paths.items()}
 
 
-def created_lines(value: CreatedCluster) -> Iterator[str]:
+def format_created_cluster(value: CreatedCluster) -> Iterator[str]:
     yield ""
     yield f"The cluster is running{' without ' if value.missing else ''}{', '.join(value.missing)}."
     yield ""

@@ -16,13 +16,13 @@ from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_REFUSED,
     EXIT_USAGE,
-    CliCall,
+    CliContext,
     Json,
     Reason,
     fail,
     file_error,
 )
-from ringrift_cluster.cli.render.format import many
+from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
@@ -78,7 +78,7 @@ class ImportResult(msgspec.Struct, frozen=True):
 
 @app.command("import")
 def import_(
-    call: CliCall,
+    call: CliContext,
     file: Annotated[Path, Argument(help="A hosts file, such as distributed_hosts.yaml.")],
     dry_run: DryRun = False,
 ) -> None:
@@ -87,28 +87,28 @@ def import_(
 
     try:
         parsed = hosts_file.read(file.expanduser().read_bytes(), file.name)
-    except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
+    except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
         raise fail(f"{file} cannot be imported: {file_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, 2)
-    machines = {name: inventory.known_at(machine, level) for name, machine in parsed.machines.items()}
-    changes = inventory.difference(existing, machines, file.name)
+    machines = {name: inventory.restrict_to_feature_level(machine, level) for name, machine in parsed.machines.items()}
+    changes = inventory.inventory_changes(existing, machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.
     changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]
-    refused = [] if dry_run else change(call.client, [entry.change for entry in changes])
+    refused = [] if dry_run else apply_inventory_changes(call.client, [entry.change for entry in changes])
     ignored = [IgnoredField(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
         remarks.append(f"feature level {level} does not support prices or jump hosts; import the file again at level 3")
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
-        _imported_lines,
+        _format_import_result,
     )
     if refused or parsed.unreadable:
         raise Exit(EXIT_REFUSED)
 
 
-def change(client: Client, changes: list[MachineChange]) -> list[str]:
+def apply_inventory_changes(client: Client, changes: list[MachineChange]) -> list[str]:
     """Apply inventory changes, and return an error message for each rejected change."""
     results = client.change_machines(changes, by="cli") if changes else []
     return [f"{request.name}: {result.detail}" for request, result in zip(changes, results, strict=True) if result.code]
@@ -118,8 +118,8 @@ def _changed_fields(row: ChangedMachine) -> str:
     return "; ".join(f"{name}: {old or '-'} -> {new or '-'}" for name, (old, new) in row.fields.items())
 
 
-def _imported_lines(value: ImportResult) -> Iterable[Printable]:
-    yield many(value.hosts, "host")
+def _format_import_result(value: ImportResult) -> Iterable[Printable]:
+    yield format_count(value.hosts, "host")
     yield Table(
         ["field", "hosts", "result"],
         [
@@ -133,16 +133,16 @@ def _imported_lines(value: ImportResult) -> Iterable[Printable]:
         yield Table.of(value.changes, "machine=change.name change=kind what", {"what": _changed_fields})
     yield from (f"! {message}" for message in value.refused)
     applied = len(value.changes) - len(value.refused)
-    yield f"{many(applied, 'machine')} {'would be changed' if value.dry_run else 'changed in the inventory'}"
+    yield f"{format_count(applied, 'machine')} {'would be changed' if value.dry_run else 'changed in the inventory'}"
 
 
 @app.command("list")
-def list_(call: CliCall) -> None:
+def list_(call: CliContext) -> None:
     """List machines and the status of their nodes. Also lists nodes that have no machine in the inventory."""
-    call.emit(call.client.fleet(), _fleet_lines)
+    call.emit(call.client.fleet(), _format_fleet_status)
 
 
-def _fleet_lines(value: Fleet) -> Iterable[Printable]:
+def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
     yield Table.of(
         value.machines,
         "machine=name node release status=machine.status role gpu=machine.gpu address=machine.address "
@@ -154,16 +154,20 @@ def _fleet_lines(value: Fleet) -> Iterable[Printable]:
     )
     if machines := value.unknown_machines:
         yield (
-            f"{many(len(machines), 'billed cloud machine')} missing from the inventory: {', '.join(machines)}; "
+            f"{format_count(len(machines), 'billed cloud machine')} missing from the inventory: {', '.join(machines)}; "
             f"if no other cluster uses {machines[0]}, run `ringrift-node fleet terminate {machines[0]}`"
         )
     if value.unknown:
-        yield f"{many(len(value.unknown), 'node')} without a machine in the inventory: {', '.join(value.unknown)}"
+        yield (
+            f"{format_count(len(value.unknown), 'node')} without a machine in the inventory: {', '.join(value.unknown)}"
+        )
     if missing := [row.name for row in value.machines if row.state == "no node"]:
         yield f"to install a missing node, run `ringrift-node fleet install {missing[0]}`"
     up = sum(row.state.startswith("up") for row in value.machines)
     drained = sum(row.state == "up, drained" for row in value.machines)
-    yield f"{up} of {many(len(value.machines), 'machine')} up" + (f", {drained} of them drained" if drained else "")
+    yield f"{up} of {format_count(len(value.machines), 'machine')} up" + (
+        f", {drained} of them drained" if drained else ""
+    )
 
 
 @app.command("create")
@@ -196,11 +200,11 @@ def create(
     the missing steps and never replaces an existing cluster.
     """
     from ringrift_cluster.cli.commands.fleet.create import create_cluster
-    from ringrift_cluster.cli.commands.fleet.install import access
+    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
 
     create_cluster(
         hosts,
-        access(folder, python, key_file),
+        build_ssh_access(folder, python, key_file),
         accept_new=accept_new,
         known=known,
         cluster=cluster,
@@ -212,7 +216,7 @@ def create(
 
 @app.command("install")
 def install(
-    call: CliCall,
+    call: CliContext,
     hosts: Annotated[
         list[str], Argument(help="Machine names from the inventory, or SSH targets as [NAME=][USER@]ADDRESS[:PORT].")
     ],
@@ -233,12 +237,12 @@ def install(
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.install import access, install_nodes
+    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access, install_nodes
 
     install_nodes(
         call,
         hosts,
-        access(folder, python, key_file),
+        build_ssh_access(folder, python, key_file),
         accept_new=accept_new,
         to=to,
         extra=extra,
@@ -251,7 +255,7 @@ def install(
 
 @app.command("update")
 def update(
-    call: CliCall,
+    call: CliContext,
     to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
     restart: Annotated[
         bool, Option("--restart", help="Restart nodes now. Otherwise, the release takes effect at their next restart.")
@@ -272,12 +276,12 @@ def update(
     If the release fails on a node, that node rolls back to its previous release. The exit code is 0 if every machine
     that was not skipped has the release, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.install import access
+    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
     from ringrift_cluster.cli.commands.fleet.update import update_nodes
 
     update_nodes(
         call,
-        access(folder, python, key_file),
+        build_ssh_access(folder, python, key_file),
         accept_new=accept_new,
         to=to,
         restart=restart,
@@ -292,18 +296,18 @@ def update(
 
 @app.command("scaling")
 def scaling(
-    call: CliCall,
+    call: CliContext,
     retry: Annotated[
         str, Option(help="Re-enable a machine type that was suspended because its nodes failed to join.")
     ] = "",
 ) -> None:
     """Show the autoscaler's current decision and its reason."""
     if retry:
-        _retry(call.client, retry)
-    call.emit(call.client.scaling(), _scaling_lines)
+        _clear_machine_type_failures(call.client, retry)
+    call.emit(call.client.scaling(), _format_autoscaling_status)
 
 
-def _retry(client: Client, machine_type: str) -> None:
+def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
     """Clear the failure count of a machine type. Exit with an error if the type is not suspended."""
     setting = client.setting("rentals")
     rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
@@ -315,7 +319,7 @@ def _retry(client: Client, machine_type: str) -> None:
     client.change_setting("rentals", value, expected_version=setting.version, by="cli")
 
 
-def _scaling_lines(value: Recommendations) -> Iterable[Printable]:
+def _format_autoscaling_status(value: Recommendations) -> Iterable[Printable]:
     yield f"schedulable nodes: {value.nodes}, machines starting: {value.coming}, pending items: {value.waiting}"
     if value.cents_in_30_days:
         yield (
@@ -326,16 +330,18 @@ def _scaling_lines(value: Recommendations) -> Iterable[Printable]:
 
 
 @app.command("terminate")
-def terminate(call: CliCall, machine: Annotated[str, Argument(help="The machine name.")], reason: Reason = "") -> None:
+def terminate(
+    call: CliContext, machine: Annotated[str, Argument(help="The machine name.")], reason: Reason = ""
+) -> None:
     """Terminate a cloud machine through the autoscaler.
 
     The node is drained first. The machine is terminated after its jobs have finished and its files have been copied to
     other nodes. This also works for machines that the autoscaler did not launch, or that only the provider knows about.
     """
-    view = _known(call.client, machine, unless_rented=True)
+    view = _require_inventory_machine(call.client, machine, unless_rented=True)
     rented = view.machine.rented or Rented(type=view.machine.provider)
     updated = replace(view.machine, rented=replace(rented, ending=reason or "an operator gave it back"))
-    if refused := change(call.client, [MachineChange(machine, updated, view.version)]):
+    if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
     call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {termination_condition(policy)}"])
@@ -352,7 +358,7 @@ def termination_condition(policy: Autoscaling) -> str:
     return f"once the autoscaling setting has {' and '.join(missing)}" if missing else "once it is drained"
 
 
-def _known(client: Client, machine: str, *, unless_rented: bool = False) -> MachineView:
+def _require_inventory_machine(client: Client, machine: str, *, unless_rented: bool = False) -> MachineView:
     """Look up a machine in the inventory, and exit with an error if it is unknown.
 
     With `unless_rented`, also accept a name that the autoscaler of this cluster may have generated.
@@ -371,8 +377,10 @@ def _known(client: Client, machine: str, *, unless_rented: bool = False) -> Mach
 
 
 @app.command("remove")
-def remove(call: CliCall, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
+def remove(call: CliContext, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
     """Remove a machine from the inventory. Its node is not affected."""
-    if refused := change(call.client, [MachineChange(machine, None, _known(call.client, machine).version)]):
+    if refused := apply_inventory_changes(
+        call.client, [MachineChange(machine, None, _require_inventory_machine(call.client, machine).version)]
+    ):
         raise fail(refused[0], EXIT_REFUSED)
     call.emit({"removed": machine}, lambda _: [f"{machine} was removed from the inventory"])

@@ -21,18 +21,18 @@ from msgspec import UNSET, structs
 
 from executors.jobs import secrets_file
 from executors.text import files as text_files
-from executors.text.suggestions import similar
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail, name_and_value
+from executors.text.suggestions import find_similar_names
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail, name_and_value
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster
 from ringrift_cluster.config.members import NODE_ID, SettingsError, is_loopback, parse_member
-from ringrift_cluster.config.node_settings import Settings, load
-from ringrift_cluster.fleet.install import Installed, InstallSpec, install
-from ringrift_cluster.fleet.inventory import cluster_entry, known_at
-from ringrift_cluster.fleet.on_machine import toml
-from ringrift_cluster.fleet.ssh import Access, MachineFailed, new_host_key
-from ringrift_cluster.fleet.wheel import NoWheel, Wheel, find
+from ringrift_cluster.config.node_settings import Settings, load_node_settings
+from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install
+from ringrift_cluster.fleet.inventory import format_voter_entry, restrict_to_feature_level
+from ringrift_cluster.fleet.on_machine import format_toml_value
+from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, new_host_key
+from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
 from ringrift_cluster.protocol.fleet import Fleet, MachineChange
 from ringrift_cluster.protocol.tokens import NewToken
 from statemachine.settings import Machine
@@ -51,7 +51,7 @@ REQUIRED_SETTINGS = ("node_id", "cluster", "data_dir")
 KNOWN_HOSTS, SSH_CONFIG = Path("~/.ssh/known_hosts"), Path("~/.ssh/config")
 
 
-def access(folder: str, python: str, key_file: Path | None) -> Access:
+def build_ssh_access(folder: str, python: str, key_file: Path | None) -> SshAccessOptions:
     """Build the SSH access options. Exit with an error if known_hosts cannot be read."""
     from executors.drivers.ssh import known_hosts
 
@@ -62,10 +62,12 @@ def access(folder: str, python: str, key_file: Path | None) -> Access:
             click.echo(f"ringrift-node: {warning}", err=True)
     except OSError as error:
         raise fail(f"{path} cannot be read ({error.strerror}).", EXIT_USAGE) from error
-    return Access(folder, python, key_file, known_hosts_path, SSH_CONFIG.expanduser())
+    return SshAccessOptions(folder, python, key_file, known_hosts_path, SSH_CONFIG.expanduser())
 
 
-def with_host_keys(machines: Mapping[str, Machine], ssh_access: Access, *, accept_new: bool) -> dict[str, Machine]:
+def with_host_keys(
+    machines: Mapping[str, Machine], ssh_access: SshAccessOptions, *, accept_new: bool
+) -> dict[str, Machine]:
     """Return the machines, adding the host keys of unknown machines if the operator trusts those keys.
 
     In a terminal, the operator is prompted unless `accept_new` is set.
@@ -78,7 +80,9 @@ def with_host_keys(machines: Mapping[str, Machine], ssh_access: Access, *, accep
 
     new_keys = {name: key for name, key in zip(machines, asyncio.run(ask()), strict=True) if key}
     for name, key in new_keys.items():
-        print_text(f"{name}: {machines[name].address} presents the unknown host key {fingerprint(key)}", err=True)
+        print_text(
+            f"{name}: {machines[name].address} presents the unknown host key {public_key_fingerprint(key)}", err=True
+        )
     if new_keys and not accept_new and not click.confirm("Do you trust these keys?", err=True):
         return dict(machines)
     return {
@@ -87,7 +91,7 @@ def with_host_keys(machines: Mapping[str, Machine], ssh_access: Access, *, accep
     }
 
 
-def fingerprint(key: str) -> str:
+def public_key_fingerprint(key: str) -> str:
     """Return a public key's algorithm and fingerprint, as `ssh` and cloud providers display them."""
     import asyncssh
 
@@ -98,12 +102,12 @@ def fingerprint(key: str) -> str:
 def require_wheel(source: str) -> Wheel:
     """Return the wheel for a --to value. Exit with an error if none is available."""
     try:
-        return find(source)
-    except NoWheel as error:
+        return find_or_build_wheel(source)
+    except WheelUnavailable as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
 
 
-class ClusterRequests:
+class AsyncClusterRequester:
     """Sends requests to the cluster from coroutines, one request at a time."""
 
     def __init__(self, client: Client) -> None:
@@ -181,10 +185,10 @@ def resolve_machine(text: str, fleet: Fleet) -> NamedMachine:
 
 def voter_addresses(client: Client) -> tuple[str, ...]:
     """Return the current voters in the format of `--cluster`."""
-    return tuple(cluster_entry(row.node_id, row.address, row.raft_address) for row in client.voters().voters)
+    return tuple(format_voter_entry(row.node_id, row.address, row.raft_address) for row in client.voters().voters)
 
 
-def node_settings(assignments: list[str], *, known: bool) -> dict[str, Any]:
+def parse_node_settings(assignments: list[str], *, known: bool) -> dict[str, Any]:
     """Parse --set arguments. Values are decoded as JSON if possible, and null removes a setting.
 
     If `known` is true, the node runs this release, so the settings are validated. Raises ValueError or SettingsError.
@@ -198,27 +202,27 @@ def node_settings(assignments: list[str], *, known: bool) -> dict[str, Any]:
         if values[name] is None and name in REQUIRED_SETTINGS:
             raise ValueError(f"--set {name}=null: this setting is required and cannot be removed")
         if values[name] is not None:
-            toml(values[name])
+            format_toml_value(values[name])
         if known:
-            _check_name("--set", name)
+            _check_setting_name("--set", name)
     if known:
-        load(values)
+        load_node_settings(values)
     return values
 
 
-def _check_name(option: str, name: str) -> None:
+def _check_setting_name(option: str, name: str) -> None:
     """Raise ValueError if `name` is not a node setting."""
     if name not in Settings.model_fields:
-        suggestions = similar(name, Settings.model_fields, 1)
+        suggestions = find_similar_names(name, Settings.model_fields, 1)
         raise ValueError(
             f"{option} {name}: unknown setting" + (f" (did you mean {suggestions[0]}?)" if suggestions else "")
         )
 
 
 def install_nodes(
-    call: CliCall,
+    call: CliContext,
     hosts: list[str],
-    way: Access,
+    way: SshAccessOptions,
     *,
     accept_new: bool,
     to: str,
@@ -244,49 +248,53 @@ def install_nodes(
         voters = voters or voter_addresses(client)
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
-            overrides = node_settings(settings, known=not to)
+            overrides = parse_node_settings(settings, known=not to)
             orders = {
-                target.name: InstallSpec(wheel, voters, extra, overrides, files_of(files, target.name, call.ca))
+                target.name: InstallSpec(
+                    wheel, voters, extra, overrides, read_setting_files(files, target.name, call.ca)
+                )
                 for target in targets
             }
-            _check_reachable(voters, targets)
+            _reject_loopback_voters(voters, targets)
         except (ValueError, SettingsError, OSError) as error:
             raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
-        targets = trusted(targets, way, accept_new=accept_new)
-        needs_token = call.token is not None or call.secret_file is not None
-        join_token = ClusterRequests(client).join_token if needs_token else no_token
+        targets = trust_host_keys(targets, way, accept_new=accept_new)
+        needs_token = call.token is not None or call.token_file_path is not None
+        join_token = AsyncClusterRequester(client).join_token if needs_token else empty_join_token
         installed = asyncio.run(install_all(targets, orders, way, max_parallel, join_token, as_json=call.as_json))
-        record(client, targets, installed, keep_folder=bool(way.root))
+        record_in_inventory(client, targets, installed, keep_folder=bool(way.root))
     if len(installed) < len(targets):
         raise Exit(EXIT_REFUSED)
 
 
-def trusted(targets: list[NamedMachine], ssh_access: Access, *, accept_new: bool) -> list[NamedMachine]:
+def trust_host_keys(
+    targets: list[NamedMachine], ssh_access: SshAccessOptions, *, accept_new: bool
+) -> list[NamedMachine]:
     """Return the machines with their newly trusted host keys (see `with_host_keys`)."""
     machines = with_host_keys({target.name: target.machine for target in targets}, ssh_access, accept_new=accept_new)
     return [replace(target, machine=machines[target.name]) for target in targets]
 
 
-def files_of(assignments: list[str], node: str, ca: Path | None = None) -> dict[str, bytes]:
+def read_setting_files(assignments: list[str], node: str, ca: Path | None = None) -> dict[str, bytes]:
     """Read the --file arguments and the CA certificate, keyed by setting name.
 
     Raises ValueError or OSError, so that a node never receives files that would prevent it from starting.
     """
     paths = dict(name_and_value(assignment, "--file") for assignment in assignments)
     for name in paths:
-        _check_name("--file", name)
+        _check_setting_name("--file", name)
     if ca is not None:
         paths.setdefault("tls_ca", str(ca))
     contents = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}
     if secrets := contents.get("program_env_file"):
         try:
-            secrets_file.parse(text_files.decode(secrets))
-        except text_files.BadText as error:
+            secrets_file.parse(text_files.decode_text(secrets))
+        except text_files.InvalidTextError as error:
             raise ValueError(f"--file program_env_file={paths['program_env_file']}: {error}") from error
     return contents
 
 
-def _check_reachable(voters: tuple[str, ...], targets: list[NamedMachine]) -> None:
+def _reject_loopback_voters(voters: tuple[str, ...], targets: list[NamedMachine]) -> None:
     """Raise ValueError if a voter has a loopback address that a remote machine would have to connect to."""
     local = [member.id for member in map(parse_member, voters) if is_loopback(member.host)]
     remote = [target.name for target in targets if not is_loopback(target.machine.address)]
@@ -299,17 +307,17 @@ def _check_reachable(voters: tuple[str, ...], targets: list[NamedMachine]) -> No
 async def install_all(
     targets: list[NamedMachine],
     orders: Mapping[str, InstallSpec],
-    ssh_access: Access,
+    ssh_access: SshAccessOptions,
     max_parallel: int,
     join_token: Callable[[str], Awaitable[str]],
     *,
     as_json: bool,
     start: bool = True,
-) -> dict[str, Installed]:
+) -> dict[str, InstallResult]:
     """Install nodes, print each result, and return the successful ones. `start` is passed to `install`."""
     slots = asyncio.Semaphore(max_parallel)
 
-    async def install_one(target: NamedMachine) -> Installed | None:
+    async def install_one(target: NamedMachine) -> InstallResult | None:
         name = target.name
         async with slots:
             try:
@@ -323,23 +331,23 @@ async def install_all(
                     start=start,
                 )
             except MachineFailed as error:
-                say({"name": name, "error": str(error)}, f"! {name}: {error}", as_json)
+                print_result({"name": name, "error": str(error)}, f"! {name}: {error}", as_json)
                 return None
             if start:
                 text = (
                     f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"
                 )
-                say(result, text, as_json)
+                print_result(result, text, as_json)
             return result
 
     return {result.name: result for result in await asyncio.gather(*map(install_one, targets)) if result is not None}
 
 
-async def no_token(node: str) -> str:
+async def empty_join_token(node: str) -> str:
     return ""
 
 
-def say(value: object, text: str, as_json: bool) -> None:
+def print_result(value: object, text: str, as_json: bool) -> None:
     """Print one result immediately, as text or JSON."""
     emit(value, as_json, lambda _: [text])
 
@@ -349,8 +357,8 @@ def progress_printer(name: str) -> Callable[[str], None]:
     return lambda message: click.echo(f"{name}: {message}", err=True)
 
 
-def record(
-    client: Client, targets: list[NamedMachine], installed: Mapping[str, Installed], *, keep_folder: bool
+def record_in_inventory(
+    client: Client, targets: list[NamedMachine], installed: Mapping[str, InstallResult], *, keep_folder: bool
 ) -> None:
     """Record new machines, host keys and installation directories in the inventory."""
     inventory = {view.name: view for view in client.fleet().machines}
@@ -369,7 +377,11 @@ def record(
     while changes:
         level = client.feature_level().level
         compatible = [
-            MachineChange(change.name, change.machine and known_at(change.machine, level), change.expected_version)
+            MachineChange(
+                change.name,
+                change.machine and restrict_to_feature_level(change.machine, level),
+                change.expected_version,
+            )
             for change in changes
         ]
         results = client.change_machines(compatible if level > 1 else changes, by="fleet install")

@@ -17,17 +17,17 @@ from msgspec.structs import replace
 
 from executors.storage.durable_files import sha256_of
 from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
-from ringrift_cluster.cli.commands.workload.versions import publish
+from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import settled_feature_level
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail
-from ringrift_cluster.cli.core.interrupts import interrupts
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.projects import capabilities as abilities
 from ringrift_cluster.projects import code_versions, manifest, setting_changes, sizing, stage_trials, wizard
-from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials
+from ringrift_cluster.projects.capabilities import CapabilityTrials, ProjectCapabilities
 from ringrift_cluster.projects.code_versions import PackedVersion
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
@@ -43,7 +43,7 @@ from statemachine.settings.game_configs import GameConfig
 FIRST_JOB_TIMEOUT_S, POLL_INTERVAL_S = 60.0, 0.5
 
 
-class Adopted(msgspec.Struct, frozen=True):
+class AdoptionResult(msgspec.Struct, frozen=True):
     """The result of `workload adopt`: the trial results and the settings that were, or would be, written."""
 
     checkout: str
@@ -71,7 +71,7 @@ ProjectOption = Annotated[
 
 
 def adopt(
-    call: CliCall,
+    call: CliContext,
     checkout: Annotated[Path, Argument(help="A RingRift checkout, or a project directory with a ringrift.toml.")],
     python: Annotated[
         Path | None,
@@ -105,11 +105,11 @@ def adopt(
     """
     checkout = checkout.expanduser().absolute()
     try:
-        if not dry_run and wizard.is_needed(checkout):
+        if not dry_run and wizard.should_run_wizard(checkout):
             wizard.prompt_for_stages(checkout)
         interpreter = manifest.find_python(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
-            adoption = _Adoption(client, checkout, interpreter, gpus, config, of_project)
+            adoption = _AdoptionRun(client, checkout, interpreter, gpus, config, of_project)
             copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
             trials = (
                 [] if dry_run else list(_run_trials(copy, adoption.configs, adoption.python, call, client, run=trial))
@@ -120,7 +120,7 @@ def adopt(
             jobs = _concurrent_job_capacity(client, adoption.gpus)
             notes = adoption.fit(trials, jobs, reset=reset)
             result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
-            call.emit(result, _adopted_lines)
+            call.emit(result, _format_adoption_result)
             succeeded = not any(stage.problem for stage in stages)
             if succeeded and stages and jobs and not call.as_json:
                 _wait_for_first_job(client, adoption.keys[0])
@@ -132,7 +132,7 @@ def adopt(
         shutil.rmtree(trial_result.place, ignore_errors=True)
 
 
-class _Adoption:
+class _AdoptionRun:
     """The state of one `workload adopt` run. Call the methods in the order in which they are defined."""
 
     def __init__(
@@ -151,15 +151,15 @@ class _Adoption:
                 err=True,
             )
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
-        project = manifest.find(checkout, python, self.gpus)
+        project = manifest.load_project(checkout, python, self.gpus)
         self.keys = tuple(configs or project.configs)
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
         identity = str(project.checkout), self._name
         self._foreign_templates = setting_changes.templates_of_others(self._current_settings, identity, self.keys)
-        first_checkout = setting_changes.first_checkout(self._current_settings, self._name, project.checkout)
+        first_checkout = setting_changes.original_checkout_path(self._current_settings, self._name, project.checkout)
         self.found = manifest.with_unique_template_names(project, self._foreign_templates, first_checkout)
-        self.configs = {key: manifest.game_config(self.found, key) for key in self.keys}
+        self.configs = {key: manifest.build_game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
             _refuse_other_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedVersion | None = None
@@ -190,26 +190,26 @@ class _Adoption:
             key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
         }
         if (self.found.checkout / manifest.FILE).is_file():
-            capabilities = setting_changes.stored_abilities(self._current_settings, previous_configs) | capabilities
+            capabilities = setting_changes.stored_capabilities(self._current_settings, previous_configs) | capabilities
         for key, ability in capabilities.items():
-            fitted_project = abilities.fit_project(
+            fitted_project = abilities.adapt_project_pipeline(
                 self.found, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
             )
             self.found = replace(self.found, stages=fitted_project.stages)
-            self.configs[key] = manifest.game_config(fitted_project, key)
+            self.configs[key] = manifest.build_game_config(fitted_project, key)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write(
         self, stages: list[StageResult], trials: list[_TrialGroup], notes: list[str], *, reset: bool, dry_run: bool
-    ) -> Adopted:
+    ) -> AdoptionResult:
         """Write the settings that differ from the cluster's. If a stage failed, write only the working templates."""
         succeeded, packed, current_settings = (
             not any(stage.problem for stage in stages),
             self._packed,
             self._current_settings,
         )
-        new_settings = _settings(self.found, self._given_python, self.configs, self._level)
+        new_settings = _build_project_settings(self.found, self._given_python, self.configs, self._level)
         new_settings = {
             name: value
             for name, value in new_settings.items()
@@ -218,7 +218,7 @@ class _Adoption:
         # When new stages are added to a setting, keep its other manual changes and its author.
         extended_settings = {} if reset else setting_changes.with_new_stages(current_settings, new_settings)
         current_settings = current_settings | extended_settings
-        changes = setting_changes.find(current_settings, new_settings)
+        changes = setting_changes.find_changed_settings(current_settings, new_settings)
         preserved_names = (
             []
             if reset
@@ -231,7 +231,7 @@ class _Adoption:
         # Working templates cannot run without the project's code version, which is published only on success.
         written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
         if packed and succeeded:
-            publish(self._client, self.found, packed, current_settings)
+            publish_code_version(self._client, self.found, packed, current_settings)
             notes = notes + code_versions.version_notes(self.found, packed)
         initial_models = _upload_initial_models(self._client, self.found, trials) if succeeded else {}
         for name in written:
@@ -246,7 +246,7 @@ class _Adoption:
             else ""
         )
         checkout = str(self.found.checkout)
-        return Adopted(
+        return AdoptionResult(
             checkout,
             self._given_python,
             self.gpus,
@@ -267,11 +267,11 @@ class _TrialGroup(msgspec.Struct, frozen=True):
     place: Path
     stages: list[StageResult]
     #: Capabilities of the programs. Detected only for projects that have a ringrift.toml.
-    abilities: Abilities | None = None
+    abilities: ProjectCapabilities | None = None
 
 
 def _run_trials(
-    project: Project, configs: dict[str, GameConfig], python: str, call: CliCall, client: Client, *, run: bool
+    project: Project, configs: dict[str, GameConfig], python: str, call: CliContext, client: Client, *, run: bool
 ) -> Iterator[_TrialGroup]:
     """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
     config_by_digest: dict[str, str] = {}
@@ -279,7 +279,7 @@ def _run_trials(
     for players in player_counts:
         keys = [key for key, game_config in configs.items() if game_config.players == players]
         trial_dir = Path(tempfile.mkdtemp(prefix="ringrift-adopt-"))
-        with interrupts() as interrupted, trial_observer(quiet=call.as_json) as observer:
+        with catch_termination_signals() as interrupted, trial_observer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
                 observer.tries(keys[0], f"{players} players")
             stages = []
@@ -291,7 +291,7 @@ def _run_trials(
                     _refuse_known_weights(client, keys[0], Path(stage.file), config_by_digest)
             capabilities = None
             if run and (project.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
-                capability_trials = AbilityTrials(
+                capability_trials = CapabilityTrials(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
                 )
                 capabilities = capability_trials.find(configs[keys[0]].gate.baselines)
@@ -355,7 +355,9 @@ def _wait_for_first_job(client: Client, key: str) -> None:
         time.sleep(POLL_INTERVAL_S)  # The leader queues the first work items within a second or two.
 
 
-def _settings(project: Project, python: str, configs: dict[str, GameConfig], level: int) -> dict[str, msgspec.Raw]:
+def _build_project_settings(
+    project: Project, python: str, configs: dict[str, GameConfig], level: int
+) -> dict[str, msgspec.Raw]:
     """Return the settings for a project: stage templates, the other templates of a known project, and game configs.
 
     Below feature level 3, fields that were added in level 3 are omitted. Level 2 fields are required and always
@@ -365,10 +367,11 @@ def _settings(project: Project, python: str, configs: dict[str, GameConfig], lev
     if not (project.checkout / manifest.FILE).is_file():
         shipped_names = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
         templates = {
-            name: manifest.placed(manifest.builtin_template(name), project.checkout, python) for name in shipped_names
+            name: manifest.template_for_checkout(manifest.builtin_template(name), project.checkout, python)
+            for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
-    values = {name: code_versions.placed(value, project) for name, value in values.items()}
+    values = {name: code_versions.template_for_version(value, project) for name, value in values.items()}
     settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
     supported_settings = {name: as_known_at(value, max(level, 2)) for name, value in settings.items()}
     return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
@@ -406,7 +409,7 @@ def _refuse_known_weights(client: Client, key: str, file: Path, first: dict[str,
         )
 
 
-def _adopted_lines(value: Adopted) -> Iterable[Printable]:
+def _format_adoption_result(value: AdoptionResult) -> Iterable[Printable]:
     failed_stages = [stage for stage in value.stages if stage.problem]
     for stage in failed_stages:
         yield f"{stage.stage} failed with the template {stage.template}:"

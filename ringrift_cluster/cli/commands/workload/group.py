@@ -12,20 +12,28 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.jobs.project_build import in_tree
+from executors.jobs.project_build import template_in_built_tree
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.workload.adopt import adopt
 from ringrift_cluster.cli.commands.workload.update import update
 from ringrift_cluster.cli.commands.workload.versions import use, versions
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, Params, fail, name_and_value, read_text
-from ringrift_cluster.cli.core.interrupts import interrupts
-from ringrift_cluster.cli.render.format import pairs
+from ringrift_cluster.cli.core.context import (
+    EXIT_REFUSED,
+    EXIT_USAGE,
+    CliContext,
+    Params,
+    fail,
+    name_and_value,
+    read_text_argument,
+)
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.cli.render.format import format_key_values
 from ringrift_cluster.cli.render.output import emit, emit_json, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.controllers.work_defaults import renamed
-from ringrift_cluster.projects.code_versions import make
+from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
+from ringrift_cluster.projects.code_versions import unpack_and_build
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
@@ -53,7 +61,7 @@ app.command("use")(use)
 
 @app.command("try")
 def try_template(
-    call: CliCall,
+    call: CliContext,
     template: Annotated[
         str,
         Argument(help="The name of a job template in the cluster, or @FILE with a JSON template.", names="template"),
@@ -77,8 +85,8 @@ def try_template(
 
     Prints how the program exited and the results that the cluster would record.
     """
-    job_template = _template(template, call)
-    params = renamed(job_template, dict(name_and_value(text, "--param") for text in param or ()))
+    job_template = _load_job_template(template, call)
+    params = rename_obsolete_params(job_template, dict(name_and_value(text, "--param") for text in param or ()))
     input_paths = dict(name_and_value(text, "--input") for text in input_file or ())
     if node:
         if job_template.project:
@@ -106,7 +114,7 @@ def try_template(
     try:
         work_dir.mkdir(parents=True, exist_ok=True)
         if job_template.project:
-            job_template = _with_files(job_template, work_dir, call)
+            job_template = _bind_template_to_build(job_template, work_dir, call)
         trial = Trial(work_dir, job_template, params, inputs, config=config, grace_s=grace)
     except (BadProject, TrialError, OSError) as error:
         raise fail(f"cannot run the template {template}: {error}.", EXIT_USAGE) from error
@@ -117,16 +125,16 @@ def try_template(
     if not call.as_json:
         sys.stderr.write(f"running in {trial.folder.path} (Ctrl-C stops it as the cluster would)\n")
     try:
-        with interrupts() as interrupted:
+        with catch_termination_signals() as interrupted:
             report = trial.run(stop_after_s=stop_after, on_progress=_print_progress, interrupted=interrupted)
     except TrialError as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
-    call.emit(report, lambda result: [*_report_lines(result), f"logs         {trial.folder.path}"])
+    call.emit(report, lambda result: [*_format_trial_report(result), f"logs         {trial.folder.path}"])
     if report.verdict == "failed":
         raise Exit(EXIT_REFUSED)
 
 
-def _try_on_node(request: Try, call: CliCall) -> None:
+def _try_on_node(request: Try, call: CliContext) -> None:
     """Run a trial on a cluster node, even if the node is behind NAT. Ctrl-C stops the remote program."""
     with call.connect() as client:
         for event in client.try_template(request):
@@ -139,30 +147,30 @@ def _try_on_node(request: Try, call: CliCall) -> None:
                     _print_progress(event.progress)
                 case Ended():
                     if not call.as_json:
-                        emit(event, False, _ended_lines)
+                        emit(event, False, _format_finished_trial)
                     if event.report.verdict == "failed":
                         raise Exit(EXIT_REFUSED)
                 case NotTried():
                     raise fail(f"{request.node_id} could not run the template: {event.detail}.", EXIT_USAGE)
 
 
-def _ended_lines(ended: Ended) -> Iterable[Printable]:
+def _format_finished_trial(ended: Ended) -> Iterable[Printable]:
     for stream, text in (("stdout", ended.stdout), ("stderr", ended.stderr)):
         if text.strip():
             yield f"--- last lines of {stream}"
             yield text.rstrip("\n")
     yield "---"
-    yield from _report_lines(ended.report)
+    yield from _format_trial_report(ended.report)
 
 
 def _print_progress(progress: Progress) -> None:
-    totals = f" of {pairs(progress.total)}" if progress.total else ""
-    print_text(f"progress {pairs(progress.counts)}{totals}", err=True)
+    totals = f" of {format_key_values(progress.total)}" if progress.total else ""
+    print_text(f"progress {format_key_values(progress.counts)}{totals}", err=True)
 
 
-def _template(template: str, call: CliCall) -> Template:
+def _load_job_template(template: str, call: CliContext) -> Template:
     if template.startswith("@"):
-        raw = read_text(template).encode()
+        raw = read_text_argument(template).encode()
     else:
         with call.connect() as client:
             raw = bytes(client.setting(f"template/{template}").value)
@@ -175,7 +183,7 @@ def _template(template: str, call: CliCall) -> Template:
     return decoded
 
 
-def _with_files(template: Template, work_dir: Path, call: CliCall) -> Template:
+def _bind_template_to_build(template: Template, work_dir: Path, call: CliContext) -> Template:
     """Download and build the project's selected code version, and return the template bound to it.
 
     Raises BadProject.
@@ -186,8 +194,8 @@ def _with_files(template: Template, work_dir: Path, call: CliCall) -> Template:
         version = versions.find(versions.selected)
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
         client.download(version.digest, work_dir / "project.tar.gz")
-    make(work_dir / "project.tar.gz", version, work_dir / template.project)
-    return in_tree(template, version, work_dir / template.project)
+    unpack_and_build(work_dir / "project.tar.gz", version, work_dir / template.project)
+    return template_in_built_tree(template, version, work_dir / template.project)
 
 
 def _dry_run_lines(run: DryRun) -> Iterable[Printable]:
@@ -198,19 +206,19 @@ def _dry_run_lines(run: DryRun) -> Iterable[Printable]:
     yield Table(["variable", "value"], run.env.items())
 
 
-def _report_lines(report: Report) -> Iterable[Printable]:
+def _format_trial_report(report: Report) -> Iterable[Printable]:
     yield f"program      {' '.join(report.argv)}"
     yield f"ended        by {report.ended_by}, exit code {report.exit_code}, after {report.seconds:g} s"
     if report.stop_seconds:
         yield f"stopped      {report.stop_seconds:g} s after the stop request"
     if report.progress:
-        yield f"progress     {pairs(report.progress.counts)}"
+        yield f"progress     {format_key_values(report.progress.counts)}"
     if report.verdict == "failed":
         yield f"verdict      failed ({report.error_class}): {report.error}"
         return
     yield f"verdict      {report.verdict}"
-    yield f"counts       {pairs(report.counts) or '-'}"
+    yield f"counts       {format_key_values(report.counts) or '-'}"
     if report.metrics:
-        yield f"metrics      {pairs(report.metrics)}"
+        yield f"metrics      {format_key_values(report.metrics)}"
     if report.outputs:
         yield Table.of(report.outputs, "output=path kind size=size_bytes:bytes counts")

@@ -9,7 +9,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from executors.types import Progress
-from ringrift_cluster.cli.render.format import pairs
+from ringrift_cluster.cli.render.format import format_key_values
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.projects import stage_trials
 from ringrift_cluster.projects.stage_trials import StageResult
@@ -18,7 +18,7 @@ from ringrift_cluster.projects.stage_trials import StageResult
 REMINDER_INTERVAL_S = 5.0
 
 
-class TrialOutput(stage_trials.TrialObserver):
+class TrialProgressPrinter(stage_trials.TrialObserver):
     """Prints trial progress to stderr, including reminders while a program produces no output."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class TrialOutput(stage_trials.TrialObserver):
 
     def ended(self, found: StageResult) -> None:
         self._running.pop(found.stage, None)
-        summary = pairs(found.counts) or pairs(found.metrics) or Path(found.file).name
+        summary = format_key_values(found.counts) or format_key_values(found.metrics) or Path(found.file).name
         success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"
         self._print(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
 
@@ -65,7 +65,7 @@ def trial_observer(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
     if quiet:
         yield stage_trials.TrialObserver()
         return
-    output, finished = TrialOutput(), Event()
+    output, finished = TrialProgressPrinter(), Event()
 
     def print_reminders() -> None:
         while not finished.wait(1.0):

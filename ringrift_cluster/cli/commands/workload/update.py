@@ -11,19 +11,19 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, adopt
-from ringrift_cluster.cli.commands.workload.versions import publish
+from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.projects import code_versions, setting_changes
 from ringrift_cluster.projects import manifest as project
-from ringrift_cluster.projects.manifest import BadProject, NoProject
+from ringrift_cluster.projects.manifest import BadProject, ProjectNotFound
 from statemachine.settings.projects import ProjectVersion
 
 
 def update(
-    call: CliCall,
+    call: CliContext,
     checkout: Annotated[
         Path, Argument(help="Directory of a registered project. Default: the current directory.")
     ] = Path(),
@@ -43,11 +43,11 @@ def update(
     try:
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             current_settings = {row.name: row for row in client.settings().settings if row.version}
-            projects = setting_changes.projects(current_settings)
+            projects = setting_changes.distributed_projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
             try:
-                local_project = project.find(checkout, project.find_python(checkout, None))
-            except NoProject as error:
+                local_project = project.load_project(checkout, project.find_python(checkout, None))
+            except ProjectNotFound as error:
                 raise BadProject(f"{error}. Registered projects: {project_list}") from error
             name = of_project or setting_changes.project_name(current_settings, local_project.checkout)
             if name not in projects:
@@ -69,9 +69,11 @@ def update(
                 if packed.version.build and trial is None and projects[name].find(packed.version.digest) is None:
                     # Test the build locally, because a version that no node can build would block all new work.
                     code_versions.unpack(local_project, packed, Path(temp_dir))
-                is_new = publish(client, local_project, packed, current_settings)
-                result = Updated(name, packed.version, is_new, code_versions.version_notes(local_project, packed))
-                call.emit(result, _updated_lines)
+                is_new = publish_code_version(client, local_project, packed, current_settings)
+                result = WorkloadUpdateResult(
+                    name, packed.version, is_new, code_versions.version_notes(local_project, packed)
+                )
+                call.emit(result, _format_update_result)
                 return
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
@@ -86,7 +88,7 @@ def update(
     )
 
 
-class Updated(msgspec.Struct, frozen=True):
+class WorkloadUpdateResult(msgspec.Struct, frozen=True):
     """The result of `workload update`: the code version that new jobs use."""
 
     project: str
@@ -96,7 +98,7 @@ class Updated(msgspec.Struct, frozen=True):
     notes: list[str]
 
 
-def _updated_lines(value: Updated) -> Iterable[Printable]:
+def _format_update_result(value: WorkloadUpdateResult) -> Iterable[Printable]:
     if not value.new:
         yield "nothing has changed since the last version; the cluster has a copy of its code"
     yield from value.notes

@@ -10,8 +10,8 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, fail
-from ringrift_cluster.cli.render.format import ago
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, fail
+from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.projects import checkout_files, setting_changes
@@ -25,7 +25,7 @@ from statemachine.work.project_versions import PROJECT
 MAX_NAMES_PER_CELL = 2
 
 
-def publish(client: Client, project: Project, packed: PackedVersion, settings: Settings) -> bool:
+def publish_code_version(client: Client, project: Project, packed: PackedVersion, settings: Settings) -> bool:
     """Upload a code version and select it for new jobs. Return False if it was already selected.
 
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
@@ -39,7 +39,7 @@ def publish(client: Client, project: Project, packed: PackedVersion, settings: S
 
 
 def versions(
-    call: CliCall, project: Annotated[str, Argument(help="Show only this project.", names="project")] = ""
+    call: CliContext, project: Annotated[str, Argument(help="Show only this project.", names="project")] = ""
 ) -> None:
     """List code versions and the nodes that have them."""
     response = call.client.projects()
@@ -48,23 +48,23 @@ def versions(
         raise fail(
             f"unknown project {project!r}; registered projects: {', '.join(project_names) or 'none'}.", EXIT_NOT_FOUND
         )
-    call.emit(ProjectList([entry for entry in response.projects if project in ("", entry.name)]), _version_lines)
+    call.emit(ProjectList([entry for entry in response.projects if project in ("", entry.name)]), _format_version_list)
 
 
-def _version_lines(value: ProjectList) -> Iterable[Printable]:
+def _format_version_list(value: ProjectList) -> Iterable[Printable]:
     if not value.projects:
         yield "no project code has been uploaded; run `ringrift-node workload adopt CHECKOUT` to upload a first version"
     for project in value.projects:
         yield f"{project.name}, from {project.checkout}"
         names = ("version", "commit", "packed", "new jobs", "jobs", "ready on")
-        yield Table(names, [_cells(row) for row in project.versions])
+        yield Table(names, [_version_table_cells(row) for row in project.versions])
         for node, error in {node: error for row in project.versions for node, error in row.failed.items()}.items():
             yield f"{node} cannot run this project: {error}"
 
 
-def _cells(row: VersionView) -> tuple[object, ...]:
+def _version_table_cells(row: VersionView) -> tuple[object, ...]:
     version = row.version
-    packed = ago(version.packed_at_ms, time.time_ns() // 1_000_000)
+    packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
     selected, jobs, nodes = (
         "selected" if row.selected else "",
         _abbreviate_names(row.jobs, row.running),
@@ -80,7 +80,7 @@ def _abbreviate_names(names: Sequence[str], total: int = 0) -> str:
 
 
 def use(
-    call: CliCall,
+    call: CliContext,
     version: Annotated[
         str,
         Argument(
@@ -101,10 +101,10 @@ def use(
         if not commit or commit.startswith(version):
             raise
         selection = call.client.select_version(commit, project)
-    call.emit(selection, _selected_lines)
+    call.emit(selection, _format_selected_version)
 
 
-def _selected_lines(value: Selected) -> Iterable[Printable]:
+def _format_selected_version(value: Selected) -> Iterable[Printable]:
     yield f"new jobs of {value.project} run version {value.version.title}"
     if value.previous != value.version.digest:
         yield f"to undo this, run `ringrift-node workload use {value.previous[:12]}`"

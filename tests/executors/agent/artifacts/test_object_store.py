@@ -82,9 +82,9 @@ def test_interrupted_upload_leaves_no_parts_in_the_bucket(
     monkeypatch.setattr(object_store, "PART_BYTES", 5 * 1024 * 1024)
     (tmp_path / "source").write_bytes(os.urandom(11 * 1024 * 1024))
     half, go_on = threading.Event(), threading.Event()
-    read = object_store._Source.read
+    read = object_store._AbortableUploadFile.read
 
-    def slow(file: object_store._Source, size: int | None = -1, /) -> bytes:
+    def slow(file: object_store._AbortableUploadFile, size: int | None = -1, /) -> bytes:
         if file.tell() > 5 * 1024 * 1024:
             half.set()
             assert go_on.wait(30)
@@ -92,7 +92,7 @@ def test_interrupted_upload_leaves_no_parts_in_the_bucket(
                 raise OSError("failure")
         return read(file, size)
 
-    monkeypatch.setattr(object_store._Source, "read", slow)
+    monkeypatch.setattr(object_store._AbortableUploadFile, "read", slow)
     outside = s3.client(place.endpoint)
 
     def unfinished() -> int:
@@ -219,7 +219,7 @@ def test_invalid_credentials_file_is_reported_without_its_contents(
     [("s3://b-1/x/y/", ("b-1", "x/y")), ("bucket", ("bucket", "")), ("s3://bucket", ("bucket", ""))],
 )
 def test_a_bucket_is_named_by_its_address(url: str, expected: tuple[str, str]) -> None:
-    assert object_store.parse(url) == expected
+    assert object_store.parse_bucket_url(url) == expected
 
 
 @pytest.mark.parametrize(
@@ -227,4 +227,4 @@ def test_a_bucket_is_named_by_its_address(url: str, expected: tuple[str, str]) -
 )
 def test_invalid_bucket_address_is_rejected(url: str) -> None:
     with pytest.raises(ValueError, match="s3://"):
-        object_store.parse(url)
+        object_store.parse_bucket_url(url)

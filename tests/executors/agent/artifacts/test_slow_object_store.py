@@ -14,7 +14,7 @@ import pytest
 
 from executors.agent.artifacts import object_store
 from executors.agent.artifacts.object_store import Bucket, S3ObjectStore, StoreError, StoreMisconfigured
-from executors.storage.fetch import FetchFailed, Transfers
+from executors.storage.fetch import ArtifactDownloader, FetchFailed
 from executors.storage.store import BlobStore
 from tests.support import s3
 from tests.support.slow_s3 import SlowBucket, slow_bucket
@@ -110,7 +110,7 @@ async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBuck
     blobs = BlobStore(tmp_path / "files")
 
     async with httpx.AsyncClient(trust_env=False) as http:
-        transfers = Transfers(blobs, http, peer="n1", object_store=impatient_store(bucket, tmp_path))
+        transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=impatient_store(bucket, tmp_path))
         bucket.silent_after = 600_000
         bucket.step_bytes = 300_000
         partial = blobs.partial / f"fetch-{DIGEST}"
@@ -120,7 +120,7 @@ async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBuck
                 await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         bucket.silent_after = None
         assert not transfers.wrong
-        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
+        transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
         path = await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         assert path.read_bytes() == DATA
         assert bucket.asked[-1].startswith("GET bytes=")
@@ -133,7 +133,7 @@ async def test_an_unfinished_file_that_was_damaged_here_is_fetched_whole(bucket:
     (blobs.partial / f"fetch-{DIGEST}").write_bytes(bytes(700_000))
 
     async with httpx.AsyncClient(trust_env=False) as http:
-        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
+        transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
         assert (await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])).read_bytes() == DATA
         assert not transfers.wrong
 

@@ -10,25 +10,25 @@ from typing import Any
 import pytest
 
 from executors.agent.interactive import engine_process
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.engines.protocol import BadMove, NoTurn
 from statemachine.settings.templates import Template
 from tests.executors import sticks
 
-Starts = Callable[..., GameProgram]
+Starts = Callable[..., EngineProcess]
 
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Starts]:
-    made: list[GameProgram] = []
+    made: list[EngineProcess] = []
     (tmp_path / "model").write_text("none")
 
-    def one(program: Template | str, **options: Any) -> GameProgram:
+    def one(program: Template | str, **options: Any) -> EngineProcess:
         if isinstance(program, str):
             path = tmp_path / f"{len(made)}.py"
             path.write_text(program)
             program = Template(argv=(sys.executable, str(path)))
-        made.append(GameProgram(tmp_path / str(len(made)), program, tmp_path / "model", "sticks_2p", {}, **options))
+        made.append(EngineProcess(tmp_path / str(len(made)), program, tmp_path / "model", "sticks_2p", {}, **options))
         return made[-1]
 
     yield one

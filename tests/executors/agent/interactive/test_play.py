@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayedGames, TooManyPlayRequests
+from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayEnginePool, TooManyPlayRequests
 from executors.engines.protocol import BadMove, NoTurn
 from tests.executors import sticks
 
@@ -25,7 +25,7 @@ class Clock:
 
 
 @pytest.fixture
-async def games(tmp_path: Path) -> AsyncIterator[PlayedGames]:
+async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
     program = sticks.program(tmp_path)
 
     async def read(query: Callable[..., Any]) -> Any:
@@ -41,12 +41,12 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayedGames]:
     context: Any = SimpleNamespace(
         data_dir=tmp_path, read=read, on_disk=on_disk, blobs=SimpleNamespace(touch=touch), projects=None, clock=Clock()
     )
-    made = PlayedGames(context)
+    made = PlayEnginePool(context)
     yield made
     made.close()
 
 
-async def test_third_model_waits_until_an_engine_has_been_idle(games: PlayedGames, tmp_path: Path) -> None:
+async def test_third_model_waits_until_an_engine_has_been_idle(games: PlayEnginePool, tmp_path: Path) -> None:
     for model in "ab":
         assert len(await games.play(model, (), 2, 60)) == 2
     with pytest.raises(TooManyPlayRequests):
@@ -57,7 +57,9 @@ async def test_third_model_waits_until_an_engine_has_been_idle(games: PlayedGame
     assert len(list((tmp_path / "played").iterdir())) == MAX_PROGRAMS
 
 
-async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(games: PlayedGames, tmp_path: Path) -> None:
+async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(
+    games: PlayEnginePool, tmp_path: Path
+) -> None:
     asked = [games.play("a", (str(number),), 1, 60) for number in (1, 2, 3, 4)]
     *answers, refused = await asyncio.gather(*asked, return_exceptions=True)
     assert [len(answer) for answer in answers if isinstance(answer, tuple)] == [2, 2, 2]
@@ -65,7 +67,7 @@ async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(game
     assert len(list((tmp_path / "played").iterdir())) == 1
 
 
-async def test_programs_end_with_the_node(games: PlayedGames, tmp_path: Path) -> None:
+async def test_programs_end_with_the_node(games: PlayEnginePool, tmp_path: Path) -> None:
     await games.play("a", (), 1, 60)
     games.close()
     with pytest.raises(NoTurn):

@@ -16,9 +16,9 @@ from executors.agent.interactive.show import (
     BUILT_IN,
     MAX_PENDING_REQUESTS,
     MAX_PROGRAMS,
-    NotShown,
-    ShownGames,
-    TooManyShowRequests,
+    GameDisplayError,
+    GameViewCache,
+    TooManyShowRequestsError,
 )
 from executors.engines.positions import Position
 
@@ -26,7 +26,7 @@ GAME = (Position(board=(".",)),)
 
 
 @pytest.fixture
-def games(tmp_path: Path) -> ShownGames:
+def games(tmp_path: Path) -> GameViewCache:
     async def read(query: Callable[..., Any]) -> Any:
         return SimpleNamespace(program=BUILT_IN, config="hex8_2p", params={}, packed=None)
 
@@ -35,11 +35,11 @@ def games(tmp_path: Path) -> ShownGames:
 
     blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
     context: Any = SimpleNamespace(data_dir=tmp_path, read=read, on_disk=on_disk, blobs=blobs, projects=None)
-    return ShownGames(context)
+    return GameViewCache(context)
 
 
 async def test_slow_game_keeps_loading_for_a_repeated_request(
-    games: ShownGames, monkeypatch: pytest.MonkeyPatch
+    games: GameViewCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on, places = threading.Event(), []
 
@@ -52,7 +52,7 @@ async def test_slow_game_keeps_loading_for_a_repeated_request(
     for number in range(MAX_PENDING_REQUESTS):
         with pytest.raises(TimeoutError):
             await games.positions("a", number, 0.01)
-    with pytest.raises(TooManyShowRequests):
+    with pytest.raises(TooManyShowRequestsError):
         await games.positions("a", MAX_PENDING_REQUESTS, 0.01)
     go_on.set()
     for _ in range(2):
@@ -62,9 +62,9 @@ async def test_slow_game_keeps_loading_for_a_repeated_request(
 
 
 async def test_a_game_that_could_not_be_shown_is_tried_again(
-    games: ShownGames, monkeypatch: pytest.MonkeyPatch
+    games: GameViewCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found: list[Any] = [NotShown("no board"), GAME]
+    found: list[Any] = [GameDisplayError("no board"), GAME]
 
     def run(*_: object) -> tuple[Position, ...]:
         if isinstance(one := found.pop(0), Exception):
@@ -72,6 +72,6 @@ async def test_a_game_that_could_not_be_shown_is_tried_again(
         return one
 
     monkeypatch.setattr(show, "run", run)
-    with pytest.raises(NotShown, match="no board"):
+    with pytest.raises(GameDisplayError, match="no board"):
         await games.positions("a", 1, 30)
     assert await games.positions("a", 1, 30) == GAME

@@ -183,7 +183,7 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
 
         await eventually(failed)
         await eventually(lambda: not strays_of(tmp_path))
-        assert not process_control.alive(started[0], host.boot_id())
+        assert not process_control.is_process_alive(started[0], host.boot_id())
         assert told[0].error_class == "infrastructure"
         assert "disk-marker" in told[0].error
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from executors.agent.runner.restart_policy import (
     NON_RESTARTABLE_ERRORS,
-    FailedProgram,
-    NoRestart,
+    ProcessFailureDetails,
+    RestartDenied,
     backoff_s,
     exited_without_stop_request,
     restart_delay_s,
@@ -27,8 +27,8 @@ POLICY = Restart(attempts=3, on=("infrastructure", "cuda", "user"), delay_ms=1_0
 NOW = 1_000.0
 
 
-def failed(error_class: str = "cuda", **more: Any) -> FailedProgram:
-    return FailedProgram(
+def failed(error_class: str = "cuda", **more: Any) -> ProcessFailureDetails:
+    return ProcessFailureDetails(
         error_class, **({"restarts": 0, "by_itself": True, "gone": True, "lease_ends_s": NOW + 60} | more)
     )
 
@@ -56,9 +56,9 @@ TABLE = [
 
 
 @pytest.mark.parametrize(("policy", "what", "answer"), [row[1:] for row in TABLE], ids=[row[0] for row in TABLE])
-def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: float | None) -> None:
+def test_the_table_of_restarts(policy: Restart, what: ProcessFailureDetails, answer: float | None) -> None:
     if answer is None:
-        with pytest.raises(NoRestart):
+        with pytest.raises(RestartDenied):
             restart_delay_s(policy, what, NOW, 0.0)
     else:
         assert restart_delay_s(policy, what, NOW, 0.0) == answer
@@ -66,7 +66,7 @@ def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: flo
 
 @pytest.mark.parametrize("error_class", NON_RESTARTABLE_ERRORS)
 def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_class: str) -> None:
-    with pytest.raises(NoRestart, match=error_class):
+    with pytest.raises(RestartDenied, match=error_class):
         restart_delay_s(replace(POLICY, on=(error_class,)), failed(error_class), NOW, 0.0)
 
 
@@ -89,7 +89,7 @@ policies = st.builds(
 
 
 failures = st.builds(
-    FailedProgram,
+    ProcessFailureDetails,
     error_class=st.sampled_from((*NON_RESTARTABLE_ERRORS, "infrastructure", "cuda", "user", "poisoned", "hung")),
     restarts=st.integers(0, 25),
     by_itself=st.booleans(),
@@ -101,11 +101,11 @@ failures = st.builds(
 
 @given(policy=policies, what=failures, now_s=st.floats(0, 2_000), draw=st.floats(0, 1, exclude_max=True))
 def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
-    policy: Restart, what: FailedProgram, now_s: float, draw: float
+    policy: Restart, what: ProcessFailureDetails, now_s: float, draw: float
 ) -> None:
     try:
         delay_s = restart_delay_s(policy, what, now_s, draw)
-    except NoRestart:
+    except RestartDenied:
         return
     assert what.restarts < policy.attempts
     assert what.error_class in policy.on
@@ -122,7 +122,7 @@ def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
 def test_no_program_is_started_again_more_often_than_its_template_allows(policy: Restart) -> None:
     for restarts in range(policy.attempts):
         assert restart_delay_s(policy, failed(policy.on[0], restarts=restarts), NOW - 1e6, 0.0) >= 0
-    with pytest.raises(NoRestart):
+    with pytest.raises(RestartDenied):
         restart_delay_s(policy, failed(policy.on[0], restarts=policy.attempts), NOW - 1e6, 0.0)
 
 

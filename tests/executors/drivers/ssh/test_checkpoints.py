@@ -39,7 +39,7 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
         cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
         await eventually(lambda: not gateway.runners)
         shutil.rmtree(directory)  # as on another host
-        gateway.blobs.location(digests[1]).unlink()
+        gateway.blobs.path_for_digest(digests[1]).unlink()
         cluster.must(DropHolder(digests[1], "gate"))
         cluster.place("w", "h1")
         await gateway.ended("w")

@@ -139,7 +139,7 @@ async def test_a_host_without_linux_is_named_in_the_log(
     with pytest.raises(HostUnreachable, match="darwin-arm64"):
         await connect("h1", door(server, tmp_path), limits)
     assert "event=host_unreachable host=h1" in caplog.text
-    assert limits.backoff.wait_s("h1")
+    assert limits.backoff.remaining_backoff_s("h1")
 
 
 async def test_requests_that_are_cut_while_they_are_sent_fail_once(server: Sshd, tmp_path: Path) -> None:

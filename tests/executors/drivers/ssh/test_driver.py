@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from executors.agent.ssh_gateway import SshOptions
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Actual
@@ -34,7 +34,7 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         code = "import sys; print(len(open('inputs/model').read()), flush=True)\n" + GAMES
         job = one.place("w1", program(code), inputs=(Input("model", digest),))
         await one.ended("w1")
-        assert "800000" in Logs(one.data_dir).tail(job.job)
+        assert "800000" in JobLogReader(one.data_dir).tail(job.job)
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert one.blobs.path(output.digest).read_bytes() == b"five games of " + job.job.encode()
         await eventually(lambda: one.cluster.state.artifacts[output.digest].holders == ("gate",))

@@ -7,7 +7,7 @@ import hashlib
 import os
 from pathlib import Path
 
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.process import shim
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.types import Input
@@ -48,7 +48,7 @@ async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, t
         code = "import hashlib; print(hashlib.sha256(open('inputs/model','rb').read()).hexdigest())\n" + GAMES
         job = one.place("w1", program(code), inputs=(Input("model", digest),))
         await one.ended("w1")
-        assert digest in Logs(one.data_dir).tail(job.job)
+        assert digest in JobLogReader(one.data_dir).tail(job.job)
         assert one.proxy.cuts == 1
 
 
@@ -66,7 +66,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
         job = one.place("w1", program(code))
         await one.ended("w1")
         (output,) = one.cluster.state.jobs[job.job].outputs
-        assert output.digest in Logs(one.data_dir).tail(job.job)
+        assert output.digest in JobLogReader(one.data_dir).tail(job.job)
         assert hashlib.sha256(one.blobs.path(output.digest).read_bytes()).hexdigest() == output.digest
         assert one.proxy.cuts == 1
 
@@ -114,11 +114,11 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
         one.proxy.closed = True
         one.proxy.cut()
         (folder,) = map(str, one.over_there())
-        assert 0 < shim.read_lease(folder, 0.0) <= shim.boot_s() + job.lease_ms / 1000
+        assert 0 < shim.read_lease(folder, 0.0) <= shim.seconds_since_boot() + job.lease_ms / 1000
 
         def has_ended_by_lease() -> bool:
             # Written at each poll, because a renewal that was in transit may still arrive.
-            shim.write_lease(folder, shim.boot_s())
+            shim.write_lease(folder, shim.seconds_since_boot())
             return not one.living()
 
         await eventually(has_ended_by_lease)

@@ -26,13 +26,13 @@ from executors.drivers.ssh.driver import parse_nvidia_smi
 from executors.drivers.ssh.files import (
     FileTransfer,
     contiguous_bytes,
-    mirrored_sizes,
+    mirrored_file_sizes,
     result_output_globs,
     validate_output_path,
 )
-from executors.drivers.ssh.remote.files import Superseded, WrongDigest
-from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
-from executors.drivers.ssh.remote.jobs import Jobs
+from executors.drivers.ssh.remote.files import DigestMismatch, HostClaimedByOtherAgent
+from executors.drivers.ssh.remote.frames import HELLO, encode_frame, read_frame
+from executors.drivers.ssh.remote.jobs import JobRequestHandler
 from executors.drivers.ssh.remote.server import HostServer
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.process import control as process_control
@@ -132,14 +132,14 @@ def post(tmp_path: Path) -> HostServer:
 
 
 def test_frames_that_are_too_large_or_cut_off_end_the_conversation() -> None:
-    assert read_frame(io.BytesIO(frame({"id": 1}, b"body"))) == ({"id": 1}, b"body")
-    for bad in (b"", b"\0\0", b"\xff" * 8, frame({"id": 1}, b"body")[:-1], frame({"id": 1})[:-1]):
+    assert read_frame(io.BytesIO(encode_frame({"id": 1}, b"body"))) == ({"id": 1}, b"body")
+    for bad in (b"", b"\0\0", b"\xff" * 8, encode_frame({"id": 1}, b"body")[:-1], encode_frame({"id": 1})[:-1]):
         assert read_frame(io.BytesIO(bad)) is None
 
 
 def test_data_that_does_not_match_its_digest_is_discarded(post: HostServer, tmp_path: Path) -> None:
     post.inputs.do_put("a" * 64, 0, b"something else")
-    with pytest.raises(WrongDigest):
+    with pytest.raises(DigestMismatch):
         post.inputs.do_verify("a" * 64, 14)
     assert post.inputs.do_have("a" * 64) == {"whole": False, "partial": 0}
     for bad in ("../x", "A" * 64, ""):
@@ -156,7 +156,7 @@ def test_names_of_attempts_stay_below_the_root(post: HostServer) -> None:
 def test_an_older_agent_cannot_claim_the_host_back(post: HostServer) -> None:
     post.do_claim(5, [])
     post.do_claim(5, None)
-    with pytest.raises(Superseded, match=r"\b5\b"):
+    with pytest.raises(HostClaimedByOtherAgent, match=r"\b5\b"):
         post.do_claim(4, [])
 
 
@@ -170,7 +170,7 @@ def test_repeated_start_request_is_idempotent(post: HostServer, tmp_path: Path) 
     post.jobs.do_populate("w-1", [], "", "w", "", {"spec.json": "{}"}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import time; time.sleep(60)"], folder)
-    made = [post.jobs.do_start("w-1", asked, shim.boot_s() + 60) for _ in range(2)]
+    made = [post.jobs.do_start("w-1", asked, shim.seconds_since_boot() + 60) for _ in range(2)]
     assert made[0] == made[1]
     assert post.jobs.do_find("w-1", 0, 0) == {**made[0], "ended": False}
     post.jobs.do_drop("w-1")
@@ -183,7 +183,7 @@ def test_a_program_on_a_host_gets_secrets_that_no_file_has(post: HostServer, tmp
     post.jobs.do_populate("w-1", [], "", "w", "", {}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import os; print(len(os.environ['KEY']))"], folder)
-    post.jobs.do_start("w-1", asked, shim.boot_s() + 60, {"KEY": "s3cret"})
+    post.jobs.do_start("w-1", asked, shim.seconds_since_boot() + 60, {"KEY": "s3cret"})
     deadline = time.monotonic() + 60
     while not (folder / "exit.json").exists():
         assert time.monotonic() < deadline
@@ -262,16 +262,16 @@ def test_poll_and_start_respond_while_all_slow_threads_are_busy(
 ) -> None:
     monkeypatch.setattr(signal, "alarm", lambda seconds: None)
     busy = threading.Event()
-    monkeypatch.setattr(Jobs, "do_populate", lambda self: {"free": busy.wait(30)})
+    monkeypatch.setattr(JobRequestHandler, "do_populate", lambda self: {"free": busy.wait(30)})
     (requests, asking), (answers, answering) = os.pipe(), os.pipe()
     ask, hear = os.fdopen(asking, "wb"), os.fdopen(answers, "rb")
     with ask, hear, os.fdopen(requests, "rb") as come, os.fdopen(answering, "wb") as go:
         serving = threading.Thread(target=HostServer(str(tmp_path), go).serve, args=(come,))
         serving.start()
         for number in range(40):
-            ask.write(frame({"id": number, "op": "populate"}))
-        ask.write(frame({"id": 41, "op": "poll", "jobs": {}}))
-        ask.write(frame({"id": 42, "op": "find", "name": "w-1", "pid": 0, "ticks": 0}))
+            ask.write(encode_frame({"id": number, "op": "populate"}))
+        ask.write(encode_frame({"id": 41, "op": "poll", "jobs": {}}))
+        ask.write(encode_frame({"id": 42, "op": "find", "name": "w-1", "pid": 0, "ticks": 0}))
         ask.flush()
         first = [read_frame(hear) for _ in range(2)]
         busy.set()
@@ -303,7 +303,7 @@ def test_late_retry_does_not_prepare_an_attempt_that_has_started(post: HostServe
 
 
 def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tmp_path: Path) -> None:
-    me = {"pid": os.getpid(), "ticks": process_control.start_ticks(os.getpid()), "lease": 7.0, "signal": ""}
+    me = {"pid": os.getpid(), "ticks": process_control.process_start_ticks(os.getpid()), "lease": 7.0, "signal": ""}
     jobs = tmp_path / "root/jobs"
     (jobs / "w-1/progress.jsonl").mkdir(parents=True)
     (jobs / "w-1/lease/full").mkdir(parents=True)
@@ -327,7 +327,7 @@ async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Pa
         seen = {"stdout.log": (0, 3, 9), "stderr.log": (0, 2, 2)}
         (tmp_path / "stdout.log").symlink_to(tmp_path / "nowhere/at/all")
         assert await files.mirror(tmp_path, b"abcde", seen) is False
-        assert mirrored_sizes(tmp_path)["stderr.log"] == 2
+        assert mirrored_file_sizes(tmp_path)["stderr.log"] == 2
         (tmp_path / "stdout.log").unlink()
         assert await files.mirror(tmp_path, b"abc", {"stdout.log": (0, 3, 9)}) is True
 

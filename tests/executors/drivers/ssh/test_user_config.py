@@ -65,7 +65,7 @@ async def assert_logs_in(target: SshTarget) -> None:
 async def assert_both_log_in(target: SshTarget) -> None:
     command = ["ssh", "-F", str(target.config), "-o", "BatchMode=yes", target.address, "exit 7"]
     assert subprocess.run(command, stdin=subprocess.DEVNULL, check=False).returncode == 7
-    assert login.is_known(target)
+    assert login.can_verify_host_key(target)
     await assert_logs_in(target)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.machine.gpu.grant import GpuGrant, GrantedGpus, cuda_order, parse_setting
+from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist, parse_gpus_setting, uuids_in_cuda_order
 from executors.machine.gpu.nvml import PLACEHOLDER_UUID, NvmlScanner
 from tests.executors.nvml import COMPILER, Driver
 
@@ -18,22 +18,24 @@ EQUAL = tuple(f"device uuid={uuid}" for uuid in (A, B, C, D))
 MIXED = (f"device uuid={A} name=T400", f"device uuid={B} name=H100")
 DIVIDED = (f"device uuid={A} mig=1", f"part uuid=MIG-11 of={A}", f"part uuid=MIG-22 of={A}", f"device uuid={C}")
 
-Granted = Callable[..., GrantedGpus]
+Granted = Callable[..., AllowedGpuScanner]
 
 
 @pytest.fixture
 def granted(driver: Driver) -> Iterator[Granted]:
     scanner = NvmlScanner()
 
-    def make(visible: str | None, setting: str = "all", order: str = "", cuda: tuple[str, ...] = ()) -> GrantedGpus:
+    def make(
+        visible: str | None, setting: str = "all", order: str = "", cuda: tuple[str, ...] = ()
+    ) -> AllowedGpuScanner:
         environment = {"CUDA_DEVICE_ORDER": order} | ({} if visible is None else {"CUDA_VISIBLE_DEVICES": visible})
-        return GrantedGpus(scanner, GpuGrant.of(setting, environment), lambda: list(cuda))
+        return AllowedGpuScanner(scanner, GpuAllowlist.of(setting, environment), lambda: list(cuda))
 
     yield make
     scanner.close()
 
 
-def offered(scanner: GrantedGpus) -> list[str]:
+def offered(scanner: AllowedGpuScanner) -> list[str]:
     scan = scanner.scan()
     assert set(scan.readings or ()) <= {gpu.uuid for gpu in scan.gpus}
     return [gpu.uuid for gpu in scan.gpus]
@@ -132,7 +134,7 @@ def test_a_broken_driver_is_reported_unless_no_gpu_was_granted(driver: Driver, g
 @pytest.mark.parametrize("text", ["-1", "0-3", "cuda:0", "all,1", "1.0", "GPU-"])
 def test_a_malformed_setting_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="nvidia-smi"):
-        parse_setting(text)
+        parse_gpus_setting(text)
 
 
 def test_a_longer_variable_never_grants_less_and_each_entry_at_most_one_device(
@@ -163,6 +165,9 @@ def test_cuda_is_asked_for_its_order_of_all_devices(tmp_path: Path, monkeypatch:
     subprocess.run(command, input=FAKE_CUDA, text=True, check=True)
     monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "1")
-    assert cuda_order() == ["GPU-11111111-1111-1111-1111-111111111111", "GPU-00000000-0000-0000-0000-000000000000"]
+    assert uuids_in_cuda_order() == [
+        "GPU-11111111-1111-1111-1111-111111111111",
+        "GPU-00000000-0000-0000-0000-000000000000",
+    ]
     monkeypatch.setenv("FAKE_CUDA_FAILS", "1")
-    assert cuda_order() == []
+    assert uuids_in_cuda_order() == []

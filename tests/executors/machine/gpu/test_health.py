@@ -9,23 +9,23 @@ from pathlib import Path
 import pytest
 
 from executors.agent.context import AgentOptions
-from executors.machine.disk_floor import DiskFloor
+from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.health import (
     MIN_FAILED_ITEMS,
     SLOW_SCANS,
     GpuFailure,
     GpuSuspicion,
-    SuspectGpus,
+    SuspectGpuTracker,
+    build_gpu_report,
     devices_to_blame,
+    external_gpu_memory,
     find_job_of_process,
-    foreign_memory,
     memory_of_jobs,
-    reported_gpu,
     round_to_step,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
-from executors.machine.gpu.xids import CATALOG, DrainSpan, _parse_range, advice
-from executors.machine.host import metal
+from executors.machine.gpu.xids import CATALOG, DrainDuration, _parse_range, advice_for_xid
+from executors.machine.host import detect_apple_gpu
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -38,10 +38,10 @@ from tests.support.state_machine import Cluster, bound, completed, failed, given
 
 
 def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
-    suspects = SuspectGpus()
-    suspects.event("GPU-0", 79)
+    suspects = SuspectGpuTracker()
+    suspects.record_xid_event("GPU-0", 79)
     assert suspects.suspicions["GPU-0"].reason.startswith("xid 79: ")
-    assert advice(79).text in suspects.suspicions["GPU-0"].reason
+    assert advice_for_xid(79).text in suspects.suspicions["GPU-0"].reason
     suspects.drained("GPU-0")
     suspects.drained("GPU-0")
     assert suspects.suspicions == {}
@@ -50,30 +50,30 @@ def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
 @pytest.mark.parametrize(
     ("xids", "drain"),
     [
-        ((8, 13, 31, 32, 43, 45, 63, 69, 94, 100, 154), DrainSpan.NONE),
-        ((48, 62, 64, 74, 79, 95, 109, 119, 149), DrainSpan.FOR_A_WHILE),
-        ((54, 78), DrainSpan.UNTIL_LIFTED),
-        ((0, 56, 61, 9999), DrainSpan.FOR_A_WHILE),
+        ((8, 13, 31, 32, 43, 45, 63, 69, 94, 100, 154), DrainDuration.NONE),
+        ((48, 62, 64, 74, 79, 95, 109, 119, 149), DrainDuration.FOR_A_WHILE),
+        ((54, 78), DrainDuration.UNTIL_LIFTED),
+        ((0, 56, 61, 9999), DrainDuration.FOR_A_WHILE),
     ],
 )
 def test_an_xid_drains_a_gpu_when_nvidia_says_that_it_needs_more_than_a_new_start_of_the_program(
-    xids: tuple[int, ...], drain: DrainSpan
+    xids: tuple[int, ...], drain: DrainDuration
 ) -> None:
     for xid in xids:
-        suspects = SuspectGpus()
-        suspects.event("GPU-0", xid)
+        suspects = SuspectGpuTracker()
+        suspects.record_xid_event("GPU-0", xid)
         assert [doubt.until_lifted for doubt in suspects.suspicions.values()] == {
-            DrainSpan.NONE: [],
-            DrainSpan.FOR_A_WHILE: [False],
-            DrainSpan.UNTIL_LIFTED: [True],
+            DrainDuration.NONE: [],
+            DrainDuration.FOR_A_WHILE: [False],
+            DrainDuration.UNTIL_LIFTED: [True],
         }[drain], xid
 
 
 def test_less_severe_suspicion_does_not_replace_a_more_severe_one() -> None:
-    suspects = SuspectGpus()
-    suspects.event("GPU-0", 54)
-    suspects.event("GPU-0", 79)
-    suspects.blame({"GPU-0": "cuda"})
+    suspects = SuspectGpuTracker()
+    suspects.record_xid_event("GPU-0", 54)
+    suspects.record_xid_event("GPU-0", 79)
+    suspects.mark_gpus_suspect({"GPU-0": "cuda"})
     for _ in range(SLOW_SCANS):
         suspects.record_clocks("GPU-0", "power brake")
     assert suspects.suspicions["GPU-0"].until_lifted
@@ -85,7 +85,7 @@ def test_every_xid_has_one_advice() -> None:
 
 
 def test_sustained_clock_throttling_marks_a_gpu_suspect() -> None:
-    suspects = SuspectGpus()
+    suspects = SuspectGpuTracker()
     for _ in range(SLOW_SCANS - 1):
         suspects.record_clocks("GPU-0", "power brake")
     suspects.record_clocks("GPU-0", "")
@@ -104,7 +104,7 @@ def grant(work: str, gpus: tuple[str, ...] = ("gpu0",), at_ms: int = 5_000) -> J
 
 
 def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compared() -> None:
-    suspects = SuspectGpus()
+    suspects = SuspectGpuTracker()
     for n in range(MIN_FAILED_ITEMS):
         assert not suspects.failures_to_check()
         suspects.ended(grant(f"w{n}", ("gpu0", "gpu1")), "run", succeeded=False, over_cuda=True)
@@ -114,12 +114,12 @@ def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compa
         "gpu0": tuple(GpuFailure(f"w{n}", "run", 5_000) for n in range(MIN_FAILED_ITEMS))
     }
     assert not suspects.suspicions
-    suspects.blame({"gpu0": "cuda: it"})
+    suspects.mark_gpus_suspect({"gpu0": "cuda: it"})
     assert (suspects.suspicions, suspects.failures_to_check()) == ({"gpu0": GpuSuspicion("cuda: it")}, {})
 
 
 def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:
-    suspects = SuspectGpus()
+    suspects = SuspectGpuTracker()
     for _ in range(10):
         suspects.ended(grant("w"), "run", succeeded=False, over_cuda=True)
     assert not suspects.failures_to_check()
@@ -185,7 +185,7 @@ BROKEN = "raise SystemExit('RuntimeError: CUDA error: device-side assert trigger
 
 async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp_path: Path, driver: Driver) -> None:
     """Real programs fail on a GPU; their results on other GPUs determine whether this GPU is drained."""
-    looking = AgentOptions(upkeep_every_s=0.05, tick_s=0.1, disk_floor=DiskFloor(0.0, 0))
+    looking = AgentOptions(upkeep_every_s=0.05, tick_s=0.1, disk_floor=FreeSpaceThreshold(0.0, 0))
 
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
     async with agent(tmp_path / "n", options=looking, gpus=NvmlScanner()) as one:
@@ -228,7 +228,7 @@ def reading(used: int, *programs: tuple[int, int | None]) -> GpuReading:
     ],
 )
 def test_foreign_memory_is_distinguished_from_job_memory(look: GpuReading, busy: bool, foreign: int) -> None:
-    assert foreign_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
+    assert external_gpu_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
 
 
 @pytest.mark.parametrize(
@@ -274,16 +274,16 @@ def test_quantized_values_are_reported_only_after_a_real_change() -> None:
 
 def test_gpu_report_is_quantized_and_foreign_memory_is_bounded() -> None:
     gpu = Gpu("GPU-0", "x", 8 * GIB)
-    first = reported_gpu(gpu, reading(2), int(1.6 * GIB), None)
+    first = build_gpu_report(gpu, reading(2), int(1.6 * GIB), None)
     assert (first.foreign_bytes, first.busy_percent, first.temperature_c) == (2 * GIB, 50, 50)
-    assert reported_gpu(gpu, reading(2), int(1.8 * GIB), first) == first
-    assert reported_gpu(gpu, reading(2), 0, first).foreign_bytes == 0
-    assert reported_gpu(gpu, reading(2), int(7.9 * GIB), None).foreign_bytes == 8 * GIB
-    assert reported_gpu(gpu, None, 0, first) == gpu
+    assert build_gpu_report(gpu, reading(2), int(1.8 * GIB), first) == first
+    assert build_gpu_report(gpu, reading(2), 0, first).foreign_bytes == 0
+    assert build_gpu_report(gpu, reading(2), int(7.9 * GIB), None).foreign_bytes == 8 * GIB
+    assert build_gpu_report(gpu, None, 0, first) == gpu
 
 
 def test_an_apple_machine_has_one_gpu_that_shares_its_memory_and_others_have_none() -> None:
-    (gpu,) = metal("Darwin", "arm64", "Apple M2 Pro", 32 * GIB)
+    (gpu,) = detect_apple_gpu("Darwin", "arm64", "Apple M2 Pro", 32 * GIB)
     assert (gpu.uuid, gpu.name, gpu.memory_bytes) == ("MPS-0", "Apple M2 Pro MPS", 24 * GIB)
-    assert metal("Darwin", "arm64", "", GIB)[0].name == "Apple MPS"
-    assert metal("Darwin", "x86_64", "Intel", GIB) == metal("Linux", "aarch64", "", GIB) == ()
+    assert detect_apple_gpu("Darwin", "arm64", "", GIB)[0].name == "Apple MPS"
+    assert detect_apple_gpu("Darwin", "x86_64", "Intel", GIB) == detect_apple_gpu("Linux", "aarch64", "", GIB) == ()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from executors.machine.gpu.health import Telemetry
-from executors.machine.gpu.idle import IdleGpus
+from executors.machine.gpu.health import GpuTelemetry
+from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import GpuReading
 from statemachine.types import Gpu
 
@@ -14,11 +14,11 @@ class Machine:
     """Two GPUs with the same utilization. Jobs are assigned to the first."""
 
     def __init__(self, limit_s: float = 900) -> None:
-        self.tracker, self.now_s, self.limit_s = IdleGpus(), 1e6, limit_s
+        self.tracker, self.now_s, self.limit_s = GpuIdleTracker(), 1e6, limit_s
 
     def run(self, minutes: int, job: str = "w.1", percent: int | None = 0) -> tuple[str, ...]:
         """Let time pass with a running program, or without one when `job` is empty."""
-        gpus = [Telemetry(Gpu(uuid), GpuReading(0, 1, percent, None), 0, False, {}) for uuid in "ab"]
+        gpus = [GpuTelemetry(Gpu(uuid), GpuReading(0, 1, percent, None), 0, False, {}) for uuid in "ab"]
         for _ in range(minutes * 12):
             self.now_s += 5
             self.tracker.update(gpus, {job: ("a",)} if job else {}, self.now_s, self.limit_s)

@@ -18,8 +18,8 @@ from executors.machine.gpu.nvml import (
     RECOVERY_DESCRIPTIONS,
     SLOWDOWNS,
     GpuReading,
+    GpuScanResult,
     NvmlScanner,
-    Scan,
     TimeLimitedScanner,
 )
 from statemachine.commands import decode_command, encode_command
@@ -38,11 +38,11 @@ def gpus() -> Iterator[NvmlScanner]:
     one.close()
 
 
-def faults(scan: Scan) -> dict[str, str]:
+def faults(scan: GpuScanResult) -> dict[str, str]:
     return {gpu.uuid: gpu.fault for gpu in scan.gpus}
 
 
-def fault_kinds(scan: Scan) -> dict[str, str]:
+def fault_kinds(scan: GpuScanResult) -> dict[str, str]:
     """Return the category with which each device's fault begins."""
     return {gpu.uuid: gpu.fault.partition(":")[0] for gpu in scan.gpus}
 
@@ -308,8 +308,8 @@ class ScriptedGpus(NvmlScanner):
         super().__init__(None)
         self.used = 0
 
-    def scan(self) -> Scan:
-        return Scan((Gpu("GPU-0", "x", 80 << 30),), {"GPU-0": GpuReading(self.used, 80 << 30, None, None)})
+    def scan(self) -> GpuScanResult:
+        return GpuScanResult((Gpu("GPU-0", "x", 80 << 30),), {"GPU-0": GpuReading(self.used, 80 << 30, None, None)})
 
     def close(self) -> None:
         return
@@ -324,7 +324,7 @@ class Hanging(ScriptedGpus):
         self.may_answer.set()
         self.closed = False
 
-    def scan(self) -> Scan:
+    def scan(self) -> GpuScanResult:
         assert self.may_answer.wait(60)
         return super().scan()
 

@@ -10,8 +10,8 @@ import pytest
 
 from executors.engines import version_players
 from ringrift_cluster.api.examples import DIGEST
-from ringrift_cluster.config.settings_profiles import templates
-from ringrift_cluster.controllers.evaluation.match_plans import play_plans
+from ringrift_cluster.config.settings_profiles import builtin_job_templates
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
@@ -40,7 +40,7 @@ def replica(replica: MemoryReplica) -> MemoryReplica:
     gate = Gate(Stage(template="evaluation"))
     changed = GameConfig(config.initial, config.selfplay, config.training, gate)
     replica.run(
-        ChangeSetting("template/evaluation", settings_codec.encode(templates(0)["evaluation"])),
+        ChangeSetting("template/evaluation", settings_codec.encode(builtin_job_templates(0)["evaluation"])),
         ChangeSetting(f"config/{CONFIG}", settings_codec.encode(changed)),
     )
     return replica
@@ -285,10 +285,10 @@ async def test_two_versions_of_the_code_are_compared_with_one_model(
     )
     assert (made["a"], made["b"]) == (f"{DIGEST}@version:{'a' * 12}", f"{DIGEST}@version:{'b' * 12}")
     assert [*made["names"].values()] == ["g2@version:1a2b3c4d5e", "g2@version:9f8e7d6c5b"]
-    replica.run(*play_plans(replica.machine.state))
+    replica.run(*advance_match_plans(replica.machine.state))
     row = next(row.spec for row in replica.machine.state.work.values() if row.spec.gauntlet == "code")
     assert row.template == version_players.TEMPLATE
-    assert replica.machine.state.template(row.template) == version_players.template()
+    assert replica.machine.state.template(row.template) == version_players.version_match_template()
     assert [given.digest for given in row.inputs] == [DIGEST, DIGEST]
     assert row.params["players"] == "2"
     assert "engine" not in row.params

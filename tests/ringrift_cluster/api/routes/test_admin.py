@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services, ShutdownRequest
@@ -28,7 +28,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
-from statemachine.feature_levels import Since
+from statemachine.feature_levels import SinceLevel
 from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
@@ -97,8 +97,8 @@ async def test_one_gpu_is_drained_for_a_while_shown_and_put_back(
 
 async def test_the_metrics_show_each_gpu_of_this_node_in_full(services: Services) -> None:
     reading = GpuReading(9, 80, 93, 71, 640.5, 2, "power brake", ((1, 5), (2, None)))
-    quiet = Telemetry(Gpu("GPU-1", memory_bytes=8, fault="lost: it is gone"), None, 0, settling=True)
-    services.gpus = lambda: (Telemetry(GPU, reading, 5, settling=False), quiet)
+    quiet = GpuTelemetry(Gpu("GPU-1", memory_bytes=8, fault="lost: it is gone"), None, 0, settling=True)
+    services.gpus = lambda: (GpuTelemetry(GPU, reading, 5, settling=False), quiet)
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
         text = (await door.get("/metrics")).text
@@ -194,14 +194,14 @@ async def test_settings_are_read_checked_and_changed_by_version(client: httpx.As
 
 class Part(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     size: int = 0
-    colour: Annotated[str, Since(2)] = ""
+    colour: Annotated[str, SinceLevel(2)] = ""
 
 
 class Later(st.Controller, frozen=True):
     """A group of settings with fields of a later feature level."""
 
-    mark: Annotated[int, Since(2)] = 0
-    note: Annotated[str, Since(2)] = ""
+    mark: Annotated[int, SinceLevel(2)] = 0
+    note: Annotated[str, SinceLevel(2)] = ""
     part: Part = Part()
 
 

@@ -13,7 +13,7 @@ import httpx
 import msgspec
 import pytest
 
-from executors.jobs.job_dir import file_name
+from executors.jobs.job_dir import id_to_file_name
 from executors.storage.limits import RateLimiter
 from executors.storage.store import BlobStore, BlobWriter
 from executors.storage.upload import ABANDONED_S, UploadBusy, UploadReceiver
@@ -21,7 +21,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.forward import ForwardBody
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME, AnswerHead, encode_frame, encode_message
+from ringrift_cluster.relay.protocol import KEEPALIVE_FRAME, ResponseHead, encode_frame, encode_message
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import PeerFacts
@@ -210,7 +210,7 @@ async def test_invalid_digest_is_rejected(name: str, client: httpx.AsyncClient) 
 
 
 def log_of(data_dir: Path, job: str, text: str) -> None:
-    folder = data_dir / "jobs" / f"{file_name(job)}-1"
+    folder = data_dir / "jobs" / f"{id_to_file_name(job)}-1"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text(text)
     (folder / "exit.json").write_text("{}")
@@ -242,7 +242,7 @@ async def test_a_log_on_another_node_is_fetched_from_there(
 
         async def answer() -> AsyncIterator[bytes]:
             yield (
-                encode_message(AnswerHead(200, "text/plain"))
+                encode_message(ResponseHead(200, "text/plain"))
                 + KEEPALIVE_FRAME
                 + encode_frame(b"from ")
                 + encode_frame(b"afar\n")

@@ -7,7 +7,7 @@ import re
 import httpx
 import pytest
 
-from ringrift_cluster.api.routes.dashboard import FILES, files
+from ringrift_cluster.api.routes.dashboard import FILES, load_static_files
 
 BROWSER = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
@@ -48,7 +48,7 @@ async def test_no_other_file_is_served(client: httpx.AsyncClient, name: str) -> 
 
 def test_the_files_load_only_each_other() -> None:
     names = {path.name for path in FILES.iterdir()}
-    assert names == set(files())
+    assert names == set(load_static_files())
     for path in FILES.iterdir():
         text = path.read_text()
         loaded = re.findall(r'(?:from|src=|href=)\s*"(?:\./|dashboard/)([\w.]+)"', text)

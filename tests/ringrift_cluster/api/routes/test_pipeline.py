@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import pipeline
+from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
@@ -32,7 +32,9 @@ from tests.support.state_machine import (
 
 
 def states(cluster: Cluster) -> dict[str, str]:
-    found = pipeline(cluster.state, CONFIG, cluster.state.configs()[CONFIG], Reasons(cluster.state))
+    found = build_pipeline_status(
+        cluster.state, CONFIG, cluster.state.configs()[CONFIG], SchedulingExplainer(cluster.state)
+    )
     return {stage.stage: stage.state for stage in found.stages}
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from executors.engines import version_players
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import proof
+from ringrift_cluster.api.authorizer import node_authorization_header
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST, PEER
 from statemachine.cluster.tokens import node_token_name
@@ -114,7 +114,7 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     first, second = await added(client, b"first"), await added(client, b"second")
-    players = tuple(version_players.player(DIGEST, version) for version in (first, second))
+    players = tuple(version_players.versioned_player_name(DIGEST, version) for version in (first, second))
     replica.run(StartPlan("code", "hex8_2p", Format.FIXED, players, games=100))
     for number in range(MAX_LISTED_VERSIONS):
         await added(client, b"%d" % number)
@@ -177,7 +177,7 @@ async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(
             got = await door.get(f"/artifacts/{digest}", headers=headers)
             assert got.is_success == (scope in (Scope.NODE, Scope.ADMIN)), scope
             if scope is Scope.NODE:
-                proven = proof("gpu-1", hashlib.sha256(b"node").hexdigest(), f"/artifacts/{digest}")
+                proven = node_authorization_header("gpu-1", hashlib.sha256(b"node").hexdigest(), f"/artifacts/{digest}")
                 got = await door.get(f"/artifacts/{digest}", headers={"authorization": proven})
                 assert got.content == b"secret recipe"
             chosen = await door.post("/projects/select", json={"version": digest}, headers=headers)

@@ -18,18 +18,18 @@ from msgspec import Raw
 
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
-from executors.jobs.job_dir import file_name
-from executors.jobs.logs import Logs
-from executors.machine.gpu.health import Telemetry
+from executors.jobs.job_dir import id_to_file_name
+from executors.jobs.logs import JobLogReader
+from executors.machine.gpu.health import GpuTelemetry
 from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
 from executors.tracking.recorder import LossRecorder, run_folder
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
-from ringrift_cluster.api.context import Files, Process, Services, ShutdownRequest
+from ringrift_cluster.api.context import Files, NodeProcessControl, Services, ShutdownRequest
 from ringrift_cluster.api.examples import PEER
-from ringrift_cluster.api.forward import with_deadline
+from ringrift_cluster.api.forward import response_with_deadline
 from ringrift_cluster.cli.app import app as commands
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.protocol.problems import BrokenOff, Problem
@@ -37,7 +37,7 @@ from ringrift_cluster.protocol.status import AgentStatus
 from ringrift_cluster.protocol.trials import Try
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.client import TunnelClient
-from ringrift_cluster.relay.protocol import AnswerHead, RelayedCaller
+from ringrift_cluster.relay.protocol import RelayedCaller, ResponseHead
 from ringrift_cluster.relay.server import TunnelServer
 from ringrift_cluster.security.secret_text import hash_secret
 from statemachine.commands.artifacts import RegisterArtifact
@@ -83,8 +83,8 @@ def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownRequest]) ->
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         token=ROOT,
-        files=Files(BlobStore(folder / "blobs"), Logs(folder), trials=folder / "trials"),
-        process=Process(orders.append),
+        files=Files(BlobStore(folder / "blobs"), JobLogReader(folder), trials=folder / "trials"),
+        process=NodeProcessControl(orders.append),
     )
 
 
@@ -109,7 +109,7 @@ class Pair:
         await self.until(lambda: self.channel.voter)
 
     def log(self, text: str, ended: bool) -> Path:
-        folder = self.follower.files.trials.parent / "jobs" / f"{file_name('far.1')}-1"  # type: ignore[union-attr]
+        folder = self.follower.files.trials.parent / "jobs" / f"{id_to_file_name('far.1')}-1"  # type: ignore[union-attr]
         folder.mkdir(parents=True, exist_ok=True)
         with (folder / "stdout.log").open("a") as file:
             file.write(text)
@@ -216,8 +216,8 @@ async def test_losses_come_from_the_node_that_trains(pair: Pair) -> None:
 
 async def test_a_node_tells_any_other_what_jobs_take_of_its_gpus(pair: Pair) -> None:
     pair.follower.gpus = lambda: [
-        Telemetry(Gpu("GPU-0", "L4", 24), GpuReading(12, 24, 93, 71), 3, False, {"far.1": 9}),
-        Telemetry(Gpu("MPS-0", "Apple M2", 24), None, 0, False),
+        GpuTelemetry(Gpu("GPU-0", "L4", 24), GpuReading(12, 24, 93, 71), 3, False, {"far.1": 9}),
+        GpuTelemetry(Gpu("MPS-0", "Apple M2", 24), None, 0, False),
     ]
     answer = await pair.client.get("/peers/f1/gpus", headers=bearer("read"))
     assert answer.status_code == 200, answer.text
@@ -366,7 +366,7 @@ async def test_quiet_trial_is_reported_and_crashed_trial_ends_the_response(
         await anext(lines)
 
 
-def lying(pair: Pair, head: AnswerHead, body: bytes, ends: bool = True) -> None:
+def lying(pair: Pair, head: ResponseHead, body: bytes, ends: bool = True) -> None:
     """Make the follower respond to every later request with these bytes."""
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
@@ -387,7 +387,7 @@ TRAP = {"leader": {"node_id": "x", "address": "http://evil.example:1"}}
 async def test_a_node_that_is_asked_cannot_say_where_the_leader_is(pair: Pair, status: int) -> None:
     document = json.dumps({"code": "not_ready", "detail": "come later", "status": status, **TRAP}).encode()
     order = {"node_id": "f1", "path": "/status"}
-    lying(pair, AnswerHead(status, "application/problem+json"), document)
+    lying(pair, ResponseHead(status, "application/problem+json"), document)
     for answer in (
         await pair.client.post("/relay/forward", json=order, headers=bearer("read")),
         await pair.client.get("/relay/f1/health", headers=bearer("read")),
@@ -400,7 +400,9 @@ async def test_a_node_that_is_asked_cannot_say_where_the_leader_is(pair: Pair, s
 
 
 async def test_failed_probe_keeps_its_body_and_status(pair: Pair) -> None:
-    lying(pair, AnswerHead(503, "application/json"), json.dumps({"healthy": False, "problems": ["p"], **TRAP}).encode())
+    lying(
+        pair, ResponseHead(503, "application/json"), json.dumps({"healthy": False, "problems": ["p"], **TRAP}).encode()
+    )
     answer = await pair.client.get("/relay/f1/health", headers=bearer("read"))
     assert (answer.status_code, answer.json()) == (503, {"healthy": False, "problems": ["p"]})
     status = await pair.client.get("/relay/f1/status", headers=bearer("read"))
@@ -408,7 +410,7 @@ async def test_failed_probe_keeps_its_body_and_status(pair: Pair) -> None:
 
 
 async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
-    lying(pair, AnswerHead(500, "text/plain"), b"x" * 200_000)
+    lying(pair, ResponseHead(500, "text/plain"), b"x" * 200_000)
     answer = await pair.client.post("/admin/restart", json={"node_id": "f1"}, headers=bearer("admin"))
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
     await pair.until(lambda: not pair.channel.answering)
@@ -417,9 +419,10 @@ async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
 async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     # Shorten only the body timeout, because the headers may be slow on a loaded machine.
     monkeypatch.setattr(
-        "ringrift_cluster.api.routes.relay.with_deadline", lambda answer, seconds: with_deadline(answer, 0.01)
+        "ringrift_cluster.api.routes.relay.response_with_deadline",
+        lambda answer, seconds: response_with_deadline(answer, 0.01),
     )
-    lying(pair, AnswerHead(200, "application/json"), b"{", ends=False)
+    lying(pair, ResponseHead(200, "application/json"), b"{", ends=False)
     with pytest.raises(httpx.RemoteProtocolError):
         await pair.client.get("/relay/f1/health", headers=bearer("read"))
     await pair.until(lambda: not pair.channel.answering)

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.routes.schedule import build_schedule
-from ringrift_cluster.cli.commands.schedule import _lines
-from ringrift_cluster.scheduler.curriculum import progress
+from ringrift_cluster.cli.commands.schedule import _format_schedule
+from ringrift_cluster.scheduler.curriculum import learning_progress
 from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.fleet import Fleet
@@ -48,8 +48,8 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
     assert {row.target_jobs for row in found.nodes} == {2}
     assert set(found.lately.boards) == {"connect4", "hex8", "square8"}
     assert found.lately.engines == {"gumbel-mcts": 1.0}
-    assert progress(fleet.state, "connect4_2p").gpu_hours < 3
-    assert any("gumbel-mcts" in str(line) for line in _lines(found, {}))
+    assert learning_progress(fleet.state, "connect4_2p").gpu_hours < 3
+    assert any("gumbel-mcts" in str(line) for line in _format_schedule(found, {}))
 
 
 def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played() -> None:
@@ -64,17 +64,19 @@ def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played(
 
 def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -> None:
     cluster = given()
-    assert any("`ringrift-node settings seed" in str(line) for line in _lines(build_schedule(cluster.state), {}))
+    assert any(
+        "`ringrift-node settings seed" in str(line) for line in _format_schedule(build_schedule(cluster.state), {})
+    )
     cluster.do(template(), game_config())
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
     cluster.do(setting(f"config/{SQUARE}", off))
-    said = [str(line) for line in _lines(build_schedule(cluster.state), {})]
+    said = [str(line) for line in _format_schedule(build_schedule(cluster.state), {})]
     assert f"ringrift-node settings change config/{SQUARE}" in said[0]
     cluster.do(game_config())
     cluster.after(60_000)
     for n in range(3):
         work = f"selfplay-{SQUARE}-{n}"
         cluster.do(item(work, max_attempts=1), claimed(work), failed(work, error="no such flag"))
-    (told,) = (line for line in _lines(build_schedule(cluster.state), {}) if "no such flag" in str(line))
+    (told,) = (line for line in _format_schedule(build_schedule(cluster.state), {}) if "no such flag" in str(line))
     assert SQUARE in str(told)
     assert "3" in str(told)

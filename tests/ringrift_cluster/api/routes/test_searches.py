@@ -41,7 +41,7 @@ def evaluated(replica: MemoryReplica) -> None:
     """The built-in program plays the tests of hex8_2p."""
     config = replica.machine.state.config("hex8_2p")
     gate = replace(config.gate, stage=replace(config.gate.stage, template="evaluation"), groups_per_job=30)
-    built_in = settings_profiles.templates(nice=0)["evaluation"]
+    built_in = settings_profiles.builtin_job_templates(nice=0)["evaluation"]
     replica.run(setting("template/evaluation", built_in), setting("config/hex8_2p", replace(config, gate=gate)))
 
 

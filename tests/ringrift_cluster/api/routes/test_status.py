@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.routes.metrics import learning_metrics
-from ringrift_cluster.api.routes.raft import health
+from ringrift_cluster.api.routes.raft import classify_connectivity
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -210,15 +210,15 @@ def test_the_losses_of_each_configs_last_training_are_exported_and_other_texts_a
 
 async def test_cluster_health_depends_on_reachable_voters(replica: MemoryReplica) -> None:
     status = replica.status()
-    assert health(status) == "healthy"
+    assert classify_connectivity(status) == "healthy"
     replica.pretend(voters_heard=("b",))
-    assert health(replica.status()) == "partial"
+    assert classify_connectivity(replica.status()) == "partial"
     replica.pretend(voters_heard=())
-    assert health(replica.status()) == "unavailable"
+    assert classify_connectivity(replica.status()) == "unavailable"
     replica.pretend(node_id="gpu-1", role="follower", voters_heard=("b",))
-    assert health(replica.status()) == "healthy"
+    assert classify_connectivity(replica.status()) == "healthy"
     replica.pretend(leader_id=None)
-    assert health(replica.status()) == "unavailable"
+    assert classify_connectivity(replica.status()) == "unavailable"
 
 
 async def test_a_heartbeat_is_answered_once_it_was_applied(
@@ -256,7 +256,7 @@ async def test_pages_that_are_polled_scan_no_table(
     path: str, client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The one exception: the alert about under-replicated models intersects sets of model digests, without reading rows.
-    monkeypatch.setattr("statemachine.alarms.copies._models_below", lambda *_: set())
+    monkeypatch.setattr("statemachine.alarms.copies._models_lacking_copies", lambda *_: set())
     state = replica.machine.state
     for name in ("work", "jobs", "peers", "artifacts", "models", "matches", "gauntlets", "events", "requests"):
         setattr(state, name, Unscannable(getattr(state, name)))

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.cli.commands.voters import span, voter_lines
+from ringrift_cluster.cli.commands.voters import format_duration, format_voter_list
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from statemachine.replica import NEVER_MS, ReplicaStatus
@@ -82,8 +82,8 @@ async def test_a_node_that_is_cut_off_from_the_leader_finds_it_by_asking(
 
 def test_the_list_on_a_terminal_says_that_there_is_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
     rows = [VoterRow("b", "", "", "", "voter", "silent", 0, 0, 0, "row-detail")]
-    emit(VoterList(rows, 3, None, "list-note"), False, voter_lines)
+    emit(VoterList(rows, 3, None, "list-note"), False, format_voter_list)
     said = capsys.readouterr().out
     assert "list-note" in said
     assert "3" in said
-    assert span(0) not in said, "a silent voter has no time of its last response"
+    assert format_duration(0) not in said, "a silent voter has no time of its last response"

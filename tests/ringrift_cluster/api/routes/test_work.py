@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.reads import MAX_SCANNED_ROWS
-from ringrift_cluster.config.settings_profiles import demo
+from ringrift_cluster.config.settings_profiles import demo_profile
 from ringrift_cluster.protocol import problems
 from statemachine.commands import decode_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
@@ -471,7 +471,7 @@ async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_n
     assert found == {"early": [], "late": [digest_of("m")], "own": []}
 
 
-HEX8 = as_known_at(demo()["config/hex8_3p"], 1)
+HEX8 = as_known_at(demo_profile()["config/hex8_3p"], 1)
 PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), defaults={"engine": "mcts"})
 
 

@@ -17,7 +17,7 @@ import pytest
 from executors.storage.store import BlobStore, BlobWriter
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.replication.server import FeedApp
+from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, PromoteModel
@@ -34,7 +34,7 @@ REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "pr
 def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
     """A voter without the shared fixture's peer, which supports only feature level 1."""
     voter, services = Voter("a", tmp_path), server[0]
-    services.replica, services.links.feed = voter, FeedApp(voter)
+    services.replica, services.links.feed = voter, ReplicationApp(voter)
     return voter
 
 
@@ -83,7 +83,7 @@ def test_restore_brings_back_the_files_that_training_needs(
     restored = json.loads(restore(cli, file))
     assert (restored["files"], restored["missing"], restored["index"]) == (taken["files"], [], taken["index"])
     new = BlobStore(tmp_path / "new" / "artifacts")
-    assert {new.location(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
+    assert {new.path_for_digest(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
 
 
 @pytest.mark.usefixtures("digests")
@@ -100,9 +100,9 @@ def test_a_missing_or_damaged_file_is_never_left_out_silently(
     cli: Any, digests: dict[str, str], store: BlobStore, file: Path, name: str, damaged: bool
 ) -> None:
     digest, words = digests[name], ["backup", str(file), "--with-files", "--json"]
-    store.location(digest).unlink()
+    store.path_for_digest(digest).unlink()
     if damaged:
-        store.location(digest).write_text(name.upper())
+        store.path_for_digest(digest).write_text(name.upper())
     if name in REQUIRED:
         file.write_text("earlier")
         assert digest[:12] in cli(*words, code=3)

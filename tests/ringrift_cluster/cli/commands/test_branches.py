@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ringrift_cluster.api.admission.players import Roster
+from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.protocol.problems import Problem
@@ -100,10 +100,10 @@ def test_a_model_of_a_branch_is_a_player_by_the_name_of_the_branch_and_by_its_di
         fleet.turn()
     ours, theirs = (fleet.state.index.champions[key] for key in (slow, GAME))
     for player, key, other in ((slow, GAME, "champion"), (ours[:12], GAME, "champion"), (GAME, slow, "champion")):
-        players = Roster(fleet.state, key).find_all([player, other])
+        players = PlayerNameResolver(fleet.state, key).resolve_player_names([player, other])
         assert {name.partition("@")[0] for name in players} == {ours, theirs}
     with raises_with(Problem, "connect4_2p.slwo"):
-        Roster(fleet.state, GAME).find("connect4_2p.slwo")
+        PlayerNameResolver(fleet.state, GAME).find("connect4_2p.slwo")
 
 
 def test_several_runs_and_other_nets_get_control_runs_which_end_with_them(cli: Cli, fleet: Fleet) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from executors.tracking.reader import LossFiles
-from executors.tracking.tensorboard import Point
+from executors.tracking.reader import LossFileReader
+from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from tests.support.feeding import Voter, services_of
@@ -24,7 +24,10 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     voter.run(begin_training(voter.run, CONFIG, 1, "a"))
     begin_training(voter.run, CONFIG, 2, "a")
     services = services_of(voter, {"a": "http://127.0.0.1:1"})
-    told = [Point(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}), Point(9, 1e9 + 60, {"policy_loss": float("nan")})]
+    told = [
+        ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}),
+        ScalarPoint(9, 1e9 + 60, {"policy_loss": float("nan")}),
+    ]
     add_losses(services.files.logs.data_dir, CONFIG, 2, told)
     with served(create_app(services)) as url:
 
@@ -43,5 +46,5 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         assert str(tmp_path / "file") in losses(CONFIG, "--tensorboard", str(tmp_path / "file"), code=2)
         assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
-    found = LossFiles(out.parent).points(CONFIG, work_of(CONFIG, 2))
+    found = LossFileReader(out.parent).points(CONFIG, work_of(CONFIG, 2))
     assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 2), (9, 1e9 + 60, 1)]

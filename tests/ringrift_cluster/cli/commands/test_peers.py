@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api import examples
 from ringrift_cluster.cli.commands.peers import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
-from ringrift_cluster.cli.core.durations import seconds
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.peers import PeerView, Removal
-from statemachine.artifacts.last_copies import LastCopies
+from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.schema.jobs import Job
@@ -78,12 +78,12 @@ def test_jobs_that_run_long_after_the_deadline_are_a_problem() -> None:
     ("text", "found"), [("0", 0), ("90", 90), ("90s", 90), ("10m", 600), ("1.5h", 5400), ("1d", 86400)]
 )
 def test_a_deadline_is_said_as_people_say_it(text: str, found: float) -> None:
-    assert seconds(text) == found
+    assert parse_duration_seconds(text) == found
 
 
 def test_invalid_deadline_duration_is_rejected() -> None:
     with pytest.raises(click.exceptions.Exit):
-        seconds("soon")
+        parse_duration_seconds("soon")
 
 
 def test_a_drain_that_is_no_longer_watched_says_that_it_goes_on(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +116,7 @@ class Copying(Script):
         self._counts = iter(counts)
 
     def peer(self, node: str) -> PeerView:
-        return PeerView(replace(examples.PEER, draining=True), [], last_copies=LastCopies(next(self._counts)))
+        return PeerView(replace(examples.PEER, draining=True), [], last_copies=LastCopySummary(next(self._counts)))
 
 
 def test_monitoring_waits_until_the_last_copies_are_saved() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.engine_process import EngineProcess
 from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
@@ -26,7 +26,7 @@ from tests.support.served import served
 def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]:  # noqa: F811
     model = tmp_path / "model"
     model.touch()
-    program = GameProgram(tmp_path / "played", sticks.program(tmp_path), model, CONFIG, {})
+    program = EngineProcess(tmp_path / "played", sticks.program(tmp_path), model, CONFIG, {})
 
     async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         return await asyncio.to_thread(program.play, moves, player)

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.events import IMPORTANT, event_line
+from ringrift_cluster.cli.commands.events import IMPORTANT, format_event_line
 from ringrift_cluster.cli.commands.history import parse_day
-from ringrift_cluster.cli.commands.status import status_lines
+from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.events import KINDS
 from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
@@ -65,14 +65,14 @@ def test_events_are_listed_since_a_number_or_for_a_time(voter: Voter, cli: Any) 
 
 def test_an_event_says_how_long_ago_it_was() -> None:
     event = Event(7, 20, 60_000, "PeerJoined", "gpu-1", {"role": "follower"})
-    assert event_line(event, 360_000).split() == ["7", "5", "min", "ago", "PeerJoined", "gpu-1", "role=follower"]
-    assert event_line(event, 60_000).split()[1] == "now"
+    assert format_event_line(event, 360_000).split() == ["7", "5", "min", "ago", "PeerJoined", "gpu-1", "role=follower"]
+    assert format_event_line(event, 60_000).split()[1] == "now"
 
 
 def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
     nothing = {"halted": None, "read_only": None, "stalled": None, "refused": {}, "complaints": (), "alarms": ()}
     well = replace(example_response(Status, ()), paused=False, exposure="", **nothing)
-    first, *others = map(str, status_lines(well))
+    first, *others = map(str, format_cluster_status(well))
     assert not [line for line in others if line.startswith("!")]
     managers = replace(
         well.managers,
@@ -81,12 +81,12 @@ def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
     )
     loops = {"placement": LoopStatus(True, True, last_error="KeyError: 'w1'")}
     ill = replace(well, leader_id=None, contact_age_ms=10**9, managers=managers, loops=loops)
-    said = "\n".join(map(str, status_lines(ill)))
+    said = "\n".join(map(str, format_cluster_status(ill)))
     assert said.splitlines()[0] != first
     assert mentions(said, "agent disk trouble placement KeyError")
-    healthy = list(map(str, status_lines(well)))
+    healthy = list(map(str, format_cluster_status(well)))
     for change in ({"leader_id": None}, {"ready": False}):
-        assert list(map(str, status_lines(replace(well, **change)))) != healthy
+        assert list(map(str, format_cluster_status(replace(well, **change)))) != healthy
 
 
 def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> None:

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ringrift_cluster.raft.log_store import Mark, encode_mark, read_mark
-from statemachine.snapshot_format import freeze, header, write
+from ringrift_cluster.raft.log_store import HighWaterMark, encode_high_water_mark, read_high_water_mark
+from statemachine.snapshot_format import build_header, freeze_state, write
 from tests.support.feeding import Voter
 from tests.support.messages import mentions
 
@@ -17,9 +17,9 @@ def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, vote
     live = json.loads(cli("state", "dump", "--json"))
     file = tmp_path / "f" / "feed" / "follower.snap"
     file.parent.mkdir(parents=True)
-    frozen = freeze(voter.machine)
+    frozen = freeze_state(voter.machine)
     with file.open("wb") as out:
-        write(frozen, header(frozen, "memory", ("a",)), out)
+        write(frozen, build_header(frozen, "memory", ("a",)), out)
     stored = json.loads(cli("state", "dump", "--json", "--data-dir", str(tmp_path / "f")))
     assert (stored["index"], stored["digest"], stored["tables"]) == (live["index"], live["digest"], live["tables"])
     lines = cli("state", "dump", "--table", "work", "--data-dir", str(tmp_path / "f")).splitlines()
@@ -96,9 +96,9 @@ def test_recover_says_what_it_would_do_and_does_it_when_that_is_confirmed(cli: A
     assert json.loads(cli("raft", "verify", *data, "--json"))["damages"] == []
     assert str(tmp_path / "nobody") in cli("raft", "verify", "--data-dir", str(tmp_path / "nobody"), code=2)
     journal = tmp_path / "n" / "raft" / "journal.db"
-    mark = read_mark(journal)
+    mark = read_high_water_mark(journal)
     assert mark is not None
-    journal.with_suffix(".mark").write_bytes(encode_mark(Mark(mark.log_id, mark.batch + 7)))
+    journal.with_suffix(".mark").write_bytes(encode_high_water_mark(HighWaterMark(mark.log_id, mark.batch + 7)))
     assert mentions(cli("raft", "verify", *data, code=1), 7)
     assert "--accept-damage" in cli(*words, "--yes-i-have-lost-quorum", code=2)
     cli(*words, "--yes-i-have-lost-quorum", "--accept-damage")

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from executors.jobs.job_dir import file_name
+from executors.jobs.job_dir import id_to_file_name
 from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
 from statemachine.commands.work import ClaimWork
 from statemachine.types import Needs
@@ -84,7 +84,7 @@ def test_items_of_a_table_that_was_saved_as_json_are_read_as_they_were_meant(cli
 
 
 def test_a_log_is_printed_and_followed_to_its_end(cli: Any, voter: Voter, tmp_path: Path) -> None:
-    folder = tmp_path / "jobs" / f"{file_name('w1.1')}-7"
+    folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-7"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text("one\ntwo\nthree\n")
     (folder / "exit.json").write_text("{}")

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from ringrift_cluster.api.routes.tournaments import match_view
-from ringrift_cluster.cli.render.brackets import draw
+from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.protocol.tournaments import MatchView
 from statemachine.evaluation.progress import read
 from statemachine.schema.plans import Forfeit
@@ -17,7 +17,7 @@ from tests.support.plans import by_chance, by_strength, plan, play_out
 
 
 def drawn(matches: list[MatchView], part: str = "") -> str:
-    return "\n".join(draw(matches, part, lambda player: player))
+    return "\n".join(draw_bracket(matches, part, lambda player: player))
 
 
 def test_a_bracket_is_a_tree_whose_winners_stand_behind_their_matches() -> None:

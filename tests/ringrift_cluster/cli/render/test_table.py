@@ -15,11 +15,11 @@ from rich.cells import cell_len
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.render.format import one_line, short
+from ringrift_cluster.cli.render.format import escape_to_one_line, shorten_digest
 from ringrift_cluster.cli.render.table import MODEL_COLUMNS, Table
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration
-from statemachine.types import MatchResult, Tally, is_name
+from statemachine.types import MatchResult, Tally, is_valid_id
 from tests.ringrift_cluster.cli.test_commands import CALLS
 from tests.support.feeding import Voter, services_of
 from tests.support.populated import NODES, gpus, populated
@@ -71,13 +71,13 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def check(table: Table, lines: list[str], width: int) -> None:
     """Assert that no content is lost, no ID is wrapped, and only a lone ID exceeds the terminal width."""
     squeezed = "".join("".join(lines).split())
-    assert all(cell_len(line) <= width or is_name(line.strip()) for line in lines), lines
+    assert all(cell_len(line) <= width or is_valid_id(line.strip()) for line in lines), lines
     assert all(re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2028\u2029]*", line) for line in lines)
     for row in table.rows:
         for name, cell in zip(table.names, row, strict=True):
-            text = one_line(str(cell))
-            if text and is_name(text):
-                shown = {text, short(text)} if name in MODEL_COLUMNS else {text}
+            text = escape_to_one_line(str(cell))
+            if text and is_valid_id(text):
+                shown = {text, shorten_digest(text)} if name in MODEL_COLUMNS else {text}
                 assert any(one in line for one in shown for line in lines)
             else:
                 assert "".join(text.split()) in squeezed
@@ -115,7 +115,7 @@ def test_in_a_pipe_every_row_is_one_whole_line(table: Table) -> None:
     assert first.split() == list(table.names)
     assert len(lines) == len(table.rows)
     for row, line in zip(table.rows, lines, strict=True):
-        assert all(one_line(str(cell)).rstrip() in line for cell in row)
+        assert all(escape_to_one_line(str(cell)).rstrip() in line for cell in row)
 
 
 def test_the_first_digits_of_a_model_name_it_as_an_input(url: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY, MAX_UNPLAYED, play_plans
+from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY, MAX_UNPLAYED, advance_match_plans
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from statemachine import settings as st
@@ -49,7 +49,7 @@ def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS,
 
 
 def decided(cluster: Cluster) -> Cluster:
-    while commands := play_plans(cluster.state):
+    while commands := advance_match_plans(cluster.state):
         cluster.do(*commands)
     return cluster
 
@@ -124,7 +124,7 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
     first = waiting(cluster)[0]
     cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
     cluster.new_leader()
-    assert play_plans(cluster.restored().state) == []
+    assert advance_match_plans(cluster.restored().state) == []
     assert play(cluster) == 3
     assert cluster.state.plans["cup"].winner == PLAYERS[0]
 
@@ -207,7 +207,7 @@ def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() 
     cluster = decided(arena())
     planned = [spec.work for spec in waiting(cluster)]
     cluster.do(item("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
-    commands = play_plans(cluster.state)
+    commands = advance_match_plans(cluster.state)
     assert [(type(command), command.work) for command in commands] == [(CancelWork, work) for work in planned]
     assert ["cancelled" in command.reason for command in commands] == [True, True]
 

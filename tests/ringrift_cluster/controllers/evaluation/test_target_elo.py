@@ -9,8 +9,8 @@ import httpx
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers import manager
-from ringrift_cluster.controllers.evaluation.target_elo import fit_inputs, fit_ratings
-from ringrift_cluster.controllers.manager import POLICIES, Controllers
+from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
+from ringrift_cluster.controllers.manager import POLICIES, ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.monitoring.alarms import all_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -46,41 +46,43 @@ def against_random(name, wins):
 
 def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfplay():
     cluster = with_target()
-    assert fit_ratings(fit_inputs(cluster.state)) == []
+    assert fit_ratings(collect_rating_inputs(cluster.state)) == []
     for name, wins, plays in (("strong", 90, False), ("weak", 10, True)):
         cluster.do(against_random(name, wins))
-        cluster.do(*fit_ratings(fit_inputs(cluster.state)))
-        published = elo.champion_among(elo.rankings(elo.config_results(cluster.state, CONFIG)))
+        cluster.do(*fit_ratings(collect_rating_inputs(cluster.state)))
+        published = elo.find_champion_ranking(elo.rankings(elo.config_results(cluster.state, CONFIG)))
         assert elo.recorded_rating(cluster.state, CONFIG) == round(published.elo)
         assert bool(queue_selfplay(cluster.state)) is plays
-        assert fit_ratings(fit_inputs(cluster.state)) == []
+        assert fit_ratings(collect_rating_inputs(cluster.state)) == []
 
 
 def test_nothing_is_fitted_without_a_target_or_below_level_4():
-    assert fit_inputs(with_target(target=0).state) == fit_inputs(with_target(level=3).state) == []
+    assert collect_rating_inputs(with_target(target=0).state) == collect_rating_inputs(with_target(level=3).state) == []
 
 
 def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeypatch):
-    state, sizes, fit = aged_state(models=200, files=10).state, [0], elo.rate
-    monkeypatch.setattr(elo, "rate", lambda size, *arguments: sizes.append(size) or fit(size, *arguments))
-    for controller in (*(controller for controller, _ in POLICIES.values()), fit_inputs, all_alarms):
+    state, sizes, fit = aged_state(models=200, files=10).state, [0], elo.fit_elo_ratings
+    monkeypatch.setattr(elo, "fit_elo_ratings", lambda size, *arguments: sizes.append(size) or fit(size, *arguments))
+    for controller in (*(controller for controller, _ in POLICIES.values()), collect_rating_inputs, all_alarms):
         controller(state)
     assert max(sizes) <= 2
 
 
 async def test_the_leader_fits_in_a_worker_thread_and_only_when_results_change(monkeypatch):
-    threads, fit = [], elo.rate
-    monkeypatch.setattr(elo, "rate", lambda *arguments: threads.append(threading.current_thread()) or fit(*arguments))
+    threads, fit = [], elo.fit_elo_ratings
+    monkeypatch.setattr(
+        elo, "fit_elo_ratings", lambda *arguments: threads.append(threading.current_thread()) or fit(*arguments)
+    )
     monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0)
     replica = MemoryReplica()
     replica.machine = with_target().machine
     replica.run(against_random("strong", 90))
     async with httpx.AsyncClient() as http:
-        controllers = Controllers(replica, http=http, policies={}, monotonic_s=lambda: 0.0)
+        controllers = ControllerManager(replica, http=http, policies={}, monotonic_s=lambda: 0.0)
         task = asyncio.create_task(controllers.run())
         while controllers.reports["target_elo"].rounds < 6:
             await asyncio.sleep(0)
         task.cancel()
-    assert elo.target_reached(replica.machine.state, CONFIG)
+    assert elo.target_reached_reason(replica.machine.state, CONFIG)
     assert 1 <= len(threads) <= 2
     assert threading.main_thread() not in threads

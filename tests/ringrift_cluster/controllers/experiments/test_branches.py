@@ -9,15 +9,15 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
 from ringrift_cluster.controllers.experiments.branches import stall_reason
-from ringrift_cluster.controllers.work_items import next_name
-from ringrift_cluster.diagnostics.pipeline import idle_stage
+from ringrift_cluster.controllers.work_items import next_item_name
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine import queries
 from statemachine.accounting import spending
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import CancelWork
-from statemachine.models.registry import model_of
+from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import BranchStatus
 from tests.statemachine.experiments import test_branches as branch_tests
 from tests.statemachine.experiments import test_populations as populations
@@ -61,9 +61,11 @@ def test_the_champions_of_a_branch_meet_those_of_its_parent():
 
     def met():
         """Return the pairs that played each other outside gating matches."""
-        ours, theirs = (set(queries.champions(fleet.state, key)) for key in (SLOW, GAME))
-        tested = {(g.spec.candidate, model_of(g.spec.opponent)) for g in fleet.state.gauntlets.values()}
-        pairs = [(model_of(row.a), model_of(row.b)) for row in fleet.state.standings.values()]
+        ours, theirs = (set(queries.champion_history(fleet.state, key)) for key in (SLOW, GAME))
+        tested = {(g.spec.candidate, participant_model_digest(g.spec.opponent)) for g in fleet.state.gauntlets.values()}
+        pairs = [
+            (participant_model_digest(row.a), participant_model_digest(row.b)) for row in fleet.state.standings.values()
+        ]
         found = [(a, b) if a in ours else (b, a) for a, b in pairs if {a, b} & ours and {a, b} & theirs]
         return set(found) - tested
 
@@ -120,11 +122,11 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster.after(5)
     keys = (populations.WEAK, populations.STRONG)
     cluster.do(*(item(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
-    assert [next_name(cluster.state, key) for key in keys] == [None, None]
+    assert [next_item_name(cluster.state, key) for key in keys] == [None, None]
     cluster.do(populations.restart())
-    assert [next_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
+    assert [next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
     cluster.do(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
-    assert next_name(cluster.state, keys[1]) == f"{keys[1]}-1"
+    assert next_item_name(cluster.state, keys[1]) == f"{keys[1]}-1"
 
 
 def test_old_failures_are_ignored_after_a_restart_or_parent_change():
@@ -163,7 +165,7 @@ def test_a_branch_says_why_it_learns_nothing():
         )
     )
     assert all(name in stall_reason(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
-    assert idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == stall_reason(fleet.state, row)
+    assert explain_idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == stall_reason(fleet.state, row)
     fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
     assert stall_reason(fleet.state, fleet.state.branches[SLOW]) == ""
 
@@ -171,7 +173,7 @@ def test_a_branch_says_why_it_learns_nothing():
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():
     cluster = populations.population()
     cluster.do(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
-    said = idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
+    said = explain_idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
     assert f"config/{CONFIG}" in said
     assert populations.WEAK not in said
 

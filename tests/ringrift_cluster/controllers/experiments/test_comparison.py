@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.comparison import (
     Comparison,
-    Spread,
+    RunVariation,
     compare_champions,
     compare_settings,
     detectable_difference,
-    run_score,
+    final_mean_elo,
     t_quantile,
-    value_at,
+    timeline_value_at,
 )
 from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
@@ -139,14 +139,14 @@ def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> N
         return compare_settings("", ours, theirs, earlier=earlier if with_earlier else ())
 
     assert rates(lambda rng: compare(rng, 0, True))["undecided"] >= 0.945
-    finds = detectable_difference(runs, Spread(math.hypot(40, RATING), 10))
+    finds = detectable_difference(runs, RunVariation(math.hypot(40, RATING), 10))
     assert rates(lambda rng: compare(rng, finds, True))["better"] == pytest.approx(0.8, abs=0.04)
     assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
 
 
 @pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
 def test_the_stated_detectable_difference_has_80_percent_power(runs: int, spread: int, elo: int) -> None:
-    finds = detectable_difference(runs, Spread(math.hypot(spread, RATING)))
+    finds = detectable_difference(runs, RunVariation(math.hypot(spread, RATING)))
     assert finds == pytest.approx(elo, rel=0.02)
 
     def compare(rng: np.random.Generator) -> Comparison:
@@ -164,15 +164,15 @@ def test_student_t_quantiles_match_published_tables(freedom: float, quantile: fl
 
 def test_a_line_of_champions_is_read_at_a_machine_time() -> None:
     line = [(0.0, "g1"), (5.0, "g2"), (5.0, "g3"), (9.0, "g4")]
-    assert [value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
+    assert [timeline_value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
 
 
 def test_a_run_score_is_its_mean_champion_rating_in_the_last_quarter() -> None:
     line = [(0.0, 0.0), (100.0, 100.0), (135.0, 200.0), (139.0, 600.0), (150.0, 9_000.0)]
-    assert run_score(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
-    assert run_score(line, 140, 140) == 600
-    assert run_score(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
-    assert run_score(line, -8, -4) is None
+    assert final_mean_elo(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
+    assert final_mean_elo(line, 140, 140) == 600
+    assert final_mean_elo(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
+    assert final_mean_elo(line, -8, -4) is None
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), elos), min_size=1, max_size=8), st.floats(0, 50), st.floats(0, 50))
@@ -180,7 +180,7 @@ def test_a_run_score_lies_between_the_ratings_of_its_champions(
     line: list[tuple[float, float]], start: float, more: float
 ) -> None:
     line.sort()
-    found = run_score(line, start, start + more)
+    found = final_mean_elo(line, start, start + more)
     had = [elo for at, elo in line if at <= start + more]
     if found is None:
         assert not had

@@ -6,15 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import heuristic_weights
-from executors.jobs.search_messages import Question, join, split
+from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
-from ringrift_cluster.controllers.experiments.heuristics import evaluation_of, try_weights
+from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation, start_weight_tests
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE, score_metric
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
 from statemachine.errors import Done
-from statemachine.experiments.heuristics import plan_name, player
+from statemachine.experiments.heuristics import weights_player_name, weights_test_name
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet
@@ -36,7 +36,7 @@ class Tuning(fleet.Fleet):
 
     def search(self, name: str) -> str:
         """Run a search for weights, and return the digest of the weights file."""
-        evaluation = evaluation_of(self.state, KEY, 40)
+        evaluation = build_candidate_evaluation(self.state, KEY, 40)
         (done,) = self.apply(StartSearch(name, SPACE, evaluation, "score", True, generations=2))
         assert isinstance(done, Done), done
         for _ in range(200):
@@ -45,7 +45,7 @@ class Tuning(fleet.Fleet):
                 break
         assert (self.state.searches[name].status, self.state.searches[name].generation) == ("completed", 2)
         best = dict(zip((one.name for one in SPACE), self.state.searches[name].best.candidate, strict=True))
-        return digest_of(heuristic_weights.encode(best))
+        return digest_of(heuristic_weights.encode_weights(best))
 
     def result(self, job: Job) -> CompleteJob:
         spec = self.state.work[job.work].spec
@@ -55,10 +55,10 @@ class Tuning(fleet.Fleet):
             file = Output(heuristic_weights.FILE, digest_of(text), len(text), "heuristic")
             return CompleteJob(job.job, job.fence, {"candidates": 1}, outputs=(file,))
         if spec.template == TEMPLATE:
-            found = answer(join(spec.params, Question))
-            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, split(found))
+            found = answer(decode_message_chunks(spec.params, CandidatesRequest))
+            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, encode_message_chunks(found))
         assert (spec.params["games"], spec.params["groups"]) == ("40", "20")
-        won = round(10 * heuristic_weights.decode(spec.params["a"])["block"])
+        won = round(10 * heuristic_weights.decode_weights(spec.params["a"])["block"])
         return CompleteJob(job.job, job.fence, {"wins": won, "losses": 30 - won, "draws": 10})
 
     def weights_of_selfplay(self) -> set[str]:
@@ -72,13 +72,13 @@ class Tuning(fleet.Fleet):
 def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
-    while (test := tuning.state.plans.get(plan_name(first))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(weights_test_name(first))) is None or test.status == "running":
         tuning.turn()
-    assert (test.spec.players, test.winner) == ((player(first), "heuristic"), player(first))
+    assert (test.spec.players, test.winner) == ((weights_player_name(first), "heuristic"), weights_player_name(first))
     assert tuning.weights_of_selfplay() == {first}
-    evaluation = evaluation_of(tuning.state, KEY, 40)
+    evaluation = build_candidate_evaluation(tuning.state, KEY, 40)
     assert [(one.name, one.digest) for one in evaluation.inputs] == [("b", first)]
-    assert evaluation.params["participant_b"] == player(first)
+    assert evaluation.params["participant_b"] == weights_player_name(first)
     assert "engine" not in evaluation.params or "heuristic" not in evaluation.params["engine"]
     waiting = [row for row in tuning.state.work.values() if first in [one.digest for one in row.spec.inputs]]
     tuning.apply(*(DropHolder(first, holder) for holder in tuning.state.artifacts[first].holders))
@@ -97,11 +97,11 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
 def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")
-    while (test := tuning.state.plans.get(plan_name(found))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(weights_test_name(found))) is None or test.status == "running":
         tuning.turn()
-    assert test.winner != player(found)
+    assert test.winner != weights_player_name(found)
     assert tuning.weights_of_selfplay() == set()
-    assert try_weights(tuning.state) == [], "each file has one test"
+    assert start_weight_tests(tuning.state) == [], "each file has one test"
 
 
 @pytest.mark.parametrize(

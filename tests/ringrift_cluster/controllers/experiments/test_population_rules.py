@@ -12,12 +12,12 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.population_rules import (
+    choose_member_replacement,
     critical_difference,
     games_of_round,
     initial_values,
-    replacement,
-    varied_setting,
-    vary,
+    mutate_setting_value,
+    parse_setting_range,
 )
 from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
@@ -46,22 +46,22 @@ def test_more_members_play_more_games() -> None:
 @pytest.mark.parametrize("members", [2, 4, 8])
 def test_equally_strong_members_are_replaced_in_at_most_one_round_of_twenty(members: int) -> None:
     rng = Random(1)
-    replaced = [replacement(round_of([0.0] * members, rng)) is not None for _ in range(400)]
+    replaced = [choose_member_replacement(round_of([0.0] * members, rng)) is not None for _ in range(400)]
     assert 0.005 <= sum(replaced) / 400 <= 0.065
 
 
 def test_a_member_that_has_fallen_behind_is_replaced_by_the_strongest() -> None:
     rng = Random(1)
-    found = [replacement(round_of([0, 0, 100, -200], rng)) for _ in range(50)]
+    found = [choose_member_replacement(round_of([0, 0, 100, -200], rng)) for _ in range(50)]
     assert found.count(("m3", "m2")) >= 45
 
 
 def test_the_weakest_is_replaced_in_every_round_only_on_request() -> None:
     close = {"a": (10.0, 30.0), "b": (12.0, 30.0), "c": (11.0, 30.0)}
-    assert replacement(close) is None
-    assert replacement(close, always=True) == ("a", "b")
-    assert replacement({"a": (1.0, 2.0)}, always=True) is None
-    assert replacement(dict.fromkeys("ab", (5.0, 0.0)), always=True) is None
+    assert choose_member_replacement(close) is None
+    assert choose_member_replacement(close, always=True) == ("a", "b")
+    assert choose_member_replacement({"a": (1.0, 2.0)}, always=True) is None
+    assert choose_member_replacement(dict.fromkeys("ab", (5.0, 0.0)), always=True) is None
 
 
 @given(ENDS, ENDS, st.booleans(), st.integers(1, 12), st.integers(0, 99))
@@ -71,11 +71,11 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
     whole = isinstance(low, int) and isinstance(high, int)
     assume(high > low * 1.001 and (high - low > 1 or not whole))
     rng = Random(seed)
-    one = varied_setting("x", f"{low!r}..{high!r}{',log' * log}")
+    one = parse_setting_range("x", f"{low!r}..{high!r}{',log' * log}")
     values = list(initial_values(one, members, rng))
     assert len(values) == members
     for _ in range(6):
-        values.append(vary(one, values[-1], rng))
+        values.append(mutate_setting_value(one, values[-1], rng))
         assert values[-1] != values[-2]
     assert all(low <= float(value) <= high for value in values)
     assert not whole or all(value.isdecimal() for value in values)
@@ -91,7 +91,7 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
 )
 def test_initial_values_cover_every_part_of_a_range(text: str, ends: list[float]) -> None:
     for seed in range(20):
-        values = sorted(map(float, initial_values(varied_setting("x", text), 4, Random(seed))))
+        values = sorted(map(float, initial_values(parse_setting_range("x", text), 4, Random(seed))))
         assert all(
             low <= value * 1.005 and value <= high * 1.005
             for value, (low, high) in zip(values, pairwise(ends), strict=True)
@@ -99,11 +99,11 @@ def test_initial_values_cover_every_part_of_a_range(text: str, ends: list[float]
 
 
 def test_each_choice_is_taken_before_one_is_taken_again() -> None:
-    one = varied_setting("net", "small|wide|deep")
+    one = parse_setting_range("net", "small|wide|deep")
     for seed in range(20):
         assert sorted(Counter(initial_values(one, 5, Random(seed))).values()) == [1, 2, 2]
         assert len(set(initial_values(one, 2, Random(seed)))) == 2
-    assert {vary(one, "wide", Random(seed)) for seed in range(20)} == {"small", "deep"}
+    assert {mutate_setting_value(one, "wide", Random(seed)) for seed in range(20)} == {"small", "deep"}
 
 
 @pytest.mark.parametrize(
@@ -120,12 +120,12 @@ def test_each_choice_is_taken_before_one_is_taken_again() -> None:
     ],
 )
 def test_a_copied_value_is_perturbed_by_one_step(text: str, value: str, varied: set[str]) -> None:
-    assert {vary(varied_setting("x", text), value, Random(seed)) for seed in range(20)} == varied
+    assert {mutate_setting_value(parse_setting_range("x", text), value, Random(seed)) for seed in range(20)} == varied
 
 
 def test_a_non_numeric_value_is_resampled() -> None:
-    one = varied_setting("x", "2..8")
-    assert {vary(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
+    one = parse_setting_range("x", "2..8")
+    assert {mutate_setting_value(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
 
 
 #: Pairs of an invalid range and a valid range that differ only in the mistake.
@@ -147,6 +147,6 @@ INVALID_RANGES = {
 @pytest.mark.parametrize(("text", "corrected"), INVALID_RANGES.items())
 def test_an_invalid_range_is_rejected_with_its_name_and_text(text: str, corrected: str) -> None:
     with pytest.raises(ValueError, match=re.escape(text)) as error:
-        varied_setting("lr", text)
+        parse_setting_range("lr", text)
     assert "lr" in str(error.value)
-    assert varied_setting("lr", corrected).name == "lr"
+    assert parse_setting_range("lr", corrected).name == "lr"

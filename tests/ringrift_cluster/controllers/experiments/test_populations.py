@@ -8,7 +8,7 @@ from statistics import fmean
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.experiments.population_history import history
+from ringrift_cluster.controllers.experiments.population_history import round_history
 from ringrift_cluster.controllers.experiments.population_rules import games_of_round
 from ringrift_cluster.controllers.experiments.populations import run_populations
 from statemachine import queries, snapshot_format
@@ -52,7 +52,7 @@ def population(seed: int, members: int = 4, machine_ms: int = MACHINE_MS, text: 
 
 def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average() -> None:
     fleet = ended(population(1))
-    strongest = history(fleet.population).strongest
+    strongest = round_history(fleet.population).strongest
     assert fleet.elo(strongest) > fmean(single(1, rate) for rate in (1e-4, 1e-3, 1e-2)) + 50
     assert any(one.weakest for one in fleet.population.rounds)
     assert fleet.refused == []
@@ -76,8 +76,8 @@ def test_leader_failover_does_not_change_a_population() -> None:
             fleet.turn()
         if number % 7 == 0:
             # All that a new leader has is a replica of the rows.
-            frozen, file = snapshot_format.freeze(fleets[1].machine), io.BytesIO()
-            snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ()), file)
+            frozen, file = snapshot_format.freeze_state(fleets[1].machine), io.BytesIO()
+            snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ()), file)
             file.seek(0)
             fleets[1].machine = snapshot_format.read(file)[1]
     assert fleets[0].population.is_over
@@ -116,7 +116,7 @@ def test_a_manually_stopped_member_is_excluded_and_the_others_continue() -> None
     assert all(gone not in one.elo for one in fleet.population.rounds)
     assert [row.status for row in fleet.state.branches.values()].count(BranchStatus.COMPLETED) == 2
     assert fleet.population.rounds[-1].number == ROUNDS
-    assert queries.champion(fleet.state, f"{NAME}-1")
+    assert queries.champion_digest(fleet.state, f"{NAME}-1")
 
 
 def test_undoing_a_take_over_after_the_population_ended_ends_the_member() -> None:

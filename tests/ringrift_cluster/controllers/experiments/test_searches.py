@@ -14,7 +14,7 @@ import pytest
 from cmaes import CatCMAwM
 from msgspec.structs import replace
 
-from executors.jobs.search_messages import Question, join, split
+from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE, run_searches
 from statemachine import snapshot_format
@@ -85,8 +85,8 @@ class Searching(fleet.Fleet):
     def result(self, job: Job) -> CompleteJob:
         spec = self.state.work[job.work].spec
         if spec.template == TEMPLATE:
-            found = answer(join(spec.params, Question))
-            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, split(found))
+            found = answer(decode_message_chunks(spec.params, CandidatesRequest))
+            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, encode_message_chunks(found))
         if spec.template != "probe":
             return super().result(job)
         assert spec.params["games"] == "5"
@@ -111,9 +111,9 @@ class Troubled(Searching):
             return super().decide(step_ms)
         if self.rng.random() < 0.5:
             # The next leader begins with a snapshot.
-            frozen = snapshot_format.freeze(self.machine)
+            frozen = snapshot_format.freeze_state(self.machine)
             file = io.BytesIO()
-            snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ("a",)), file)
+            snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ("a",)), file)
             file.seek(0)
             self.machine = snapshot_format.read(file)[1]
             return 0

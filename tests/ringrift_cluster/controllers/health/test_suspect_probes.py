@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.health import suspect_probes
-from ringrift_cluster.controllers.manager import Controllers
+from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
@@ -51,7 +51,7 @@ async def probed(replica: MemoryReplica, while_asked: Callable[[], None], cut: s
         return httpx.Response(200, json={"peer": "f", "answers": request.url.host == "b"})
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
-        controllers = Controllers(cast(Any, replica), http=http, policies={})
+        controllers = ControllerManager(cast(Any, replica), http=http, policies={})
         task = asyncio.create_task(controllers.run())
         while not (controllers.reports["liveness"].rounds and asked):
             await asyncio.sleep(0)
@@ -93,7 +93,7 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
     replica = suspected(*(f"n{number}" for number in range(9)))
     seen = set()
     for _ in range(20):
-        (suspect,) = suspect_probes.suspects(replica.machine.state, leader="n0")
+        (suspect,) = suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")
         assert len(suspect.helpers) == suspect_probes.INDIRECT_PROBERS
         seen |= {name for name, _ in suspect.helpers}
         replica.tick(1)
@@ -103,8 +103,8 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
 def test_a_host_without_an_agent_is_not_probed_where_only_its_gateway_answers() -> None:
     replica = suspected("b")
     replica.run(JoinPeer("h1", 1, "boot-h1", "ssh", "http://b", PeerFacts()))
-    (suspect,) = suspect_probes.suspects(replica.machine.state, leader="n0")
+    (suspect,) = suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")
     assert suspect.helpers == (("b", "http://b"),)
     while replica.machine.state.peers["h1"].status is not PeerStatus.DEAD:
         replica.tick(2_000)
-        assert "h1" not in {one.peer for one in suspect_probes.suspects(replica.machine.state, leader="n0")}
+        assert "h1" not in {one.peer for one in suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")}

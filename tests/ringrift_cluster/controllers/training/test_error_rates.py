@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.evaluation.pairings import group_games
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.evaluation.elo import expected_score
-from statemachine.evaluation.sprt import SprtReading, evaluate
+from statemachine.evaluation.sprt import SprtState, evaluate_sprt
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Tally
@@ -69,7 +69,7 @@ def evaluations(rng: np.random.Generator, config: GameConfig, elo: float, runs: 
         points = 2 * rng.binomial(n, g / (g + n - 1), shape) + 2 * rng.binomial(
             n, (n - 1) * g / ((n - 1) * g + 1), shape
         )
-    bins = 2 * group_games(config) + 1
+    bins = 2 * games_per_group(config) + 1
     return np.stack([(points == h).sum(1) for h in range(bins)], axis=1)
 
 
@@ -81,10 +81,10 @@ def watch_of(config: GameConfig) -> Gauntlet:
     return replace(test, spec=replace(test.spec, **bounds))
 
 
-def read(test: Gauntlet, config: GameConfig, histogram: Histograms) -> SprtReading:
-    games, others = int(histogram.sum()) * group_games(config), config.players - 1
+def read(test: Gauntlet, config: GameConfig, histogram: Histograms) -> SprtState:
+    games, others = int(histogram.sum()) * games_per_group(config), config.players - 1
     tally = (Tally(1, others, games // 2, 0, 0), Tally(others, 1, games // 2, 0, 0))
-    return evaluate(replace(test, tally=tally, histogram=tuple(histogram.tolist())))
+    return evaluate_sprt(replace(test, tally=tally, histogram=tuple(histogram.tolist())))
 
 
 def endless(test: Gauntlet) -> Gauntlet:
@@ -95,7 +95,7 @@ def endless(test: Gauntlet) -> Gauntlet:
 def verdicts(config: GameConfig, test: Gauntlet, elo: float, runs: int = 2_000) -> dict[str, float]:
     """Return the fractions of gating matches that accept and reject a candidate that is `elo` points stronger."""
     rng = np.random.default_rng(1)
-    sums = np.zeros((runs, 2 * group_games(config) + 1), np.int64)
+    sums = np.zeros((runs, 2 * games_per_group(config) + 1), np.int64)
     found: Counter[str] = Counter()
     left = np.arange(runs)
     while len(left):
@@ -137,7 +137,7 @@ def strength_after(config: GameConfig, candidates: int, keeps: bool, rng: np.ran
     test = endless(open_test(config))
     for _ in range(candidates):
         candidate = parent + rng.normal(10, 10)
-        histogram = np.zeros(2 * group_games(config) + 1, np.int64)
+        histogram = np.zeros(2 * games_per_group(config) + 1, np.int64)
         while not (reading := read(test, config, histogram)).verdict:
             histogram += evaluations(rng, config, candidate - champion, 1)[0]
         if reading.verdict == GauntletStatus.ACCEPTED:

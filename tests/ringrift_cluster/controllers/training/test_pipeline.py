@@ -93,7 +93,7 @@ def test_every_champion_gets_a_rating_against_the_pinned_baseline() -> None:
         fleet.turn()
         if all(rated(key) >= 2 for key in fleet.state.configs()):
             break
-    assert all(rated(key) >= 2 and queries.champion(fleet.state, key) for key in fleet.state.configs())
+    assert all(rated(key) >= 2 and queries.champion_digest(fleet.state, key) for key in fleet.state.configs())
 
 
 def test_a_lost_node_costs_time_but_no_game_is_counted_twice() -> None:

@@ -77,7 +77,7 @@ class Mess:
         elif chance < 0.08:
             former = [m.digest for m in state.models.values() if (m.config, m.status) == (config, ModelStatus.FORMER)]
             if former:
-                champion = queries.champion(state, config)
+                champion = queries.champion_digest(state, config)
                 fleet.apply(RollbackModel(config, self.some(former), champion, "it loses to random"))
         elif chance < 0.10 and state.matches:
             fleet.apply(VoidMatch(self.some(state.matches), "a broken worker"))
@@ -95,7 +95,7 @@ class Mess:
     def operate(self, config: str) -> None:
         """Perform a random operator action, which may be a mistake."""
         state, rng = self.fleet.state, self.rng
-        number, champion = state.cluster.seq, queries.champion(state, config)
+        number, champion = state.cluster.seq, queries.champion_digest(state, config)
         models = [digest for _, digest in state.index.models.get(config, ())]
         opponent = rng.choice(("random", "nobody", f"{champion}@policy-only" if champion else "heuristic"))
         by_hand = Evidence("operator", note="wins in the arena")
@@ -127,11 +127,11 @@ class Mess:
         """Respond to the alert as an operator would: roll back to a former champion if possible, or upload the file."""
         state = self.fleet.state
         for config, lost in list(state.index.champions.items()):
-            if not availability.is_unavailable(state, lost):
+            if not availability.is_artifact_unavailable(state, lost):
                 continue
             shelf = [state.models[digest] for _, digest in state.index.models[config]]
             former = [m.digest for m in shelf if m.status is ModelStatus.FORMER and m.digest in state.artifacts]
-            back = [digest for digest in former if not availability.is_unavailable(state, digest)]
+            back = [digest for digest in former if not availability.is_artifact_unavailable(state, digest)]
             self.fleet.apply(
                 RollbackModel(config, back[-1], lost, "it is lost") if back else AddHolder(lost, self.some(self.alive))
             )

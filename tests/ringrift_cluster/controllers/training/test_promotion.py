@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.gauntlets import to_command
+from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.ratings import rate_champions
 from ringrift_cluster.controllers.training.promotion import (
     MAX_TESTS,
@@ -232,7 +232,7 @@ def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() ->
 def test_an_operators_test_against_another_model_is_played_and_decides_nothing() -> None:
     cluster = league_of("old", "candidate")
     by_hand = GauntletRun(config=CONFIG, mode=Thoroughness.QUICK, model=CANDIDATE, opponent=participant("old"))
-    cluster.do(to_command(cluster.state, by_hand, "by-hand"))
+    cluster.do(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"))
     decided(cluster)
     (spec,) = waiting(cluster)
     assert (spec.params["groups"], spec.gauntlet) == ("10", "by-hand")
@@ -246,7 +246,7 @@ def test_an_operators_test_against_another_model_is_played_and_decides_nothing()
 def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
     cluster = league_of("old", "candidate")
     by_hand = GauntletRun(config=CONFIG, model=CANDIDATE, opponent=participant("old"))
-    cluster.do(to_command(cluster.state, by_hand, "by-hand"), DropHolder(digest_of("old"), "trainer"))
+    cluster.do(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"), DropHolder(digest_of("old"), "trainer"))
     cluster.do(DropHolder(digest_of("old"), "a"))
     cluster.do(*run_gauntlets(cluster.state))
     row = cluster.state.gauntlets["by-hand"]
@@ -257,7 +257,9 @@ def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
 @pytest.mark.parametrize(("mode", "games"), [("quick", 20), ("standard", 50), ("thorough", 100)])
 def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games: int) -> None:
     cluster = league_of("candidate")
-    cluster.do(to_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand"))
+    cluster.do(
+        build_start_gauntlet_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand")
+    )
     while cluster.state.gauntlets["by-hand"].status == "running":
         cluster.do(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine import queries
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import RollbackModel
 from statemachine.schema.cluster import Event
@@ -41,14 +41,14 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     assert {50, 200} <= numbers_in(event.detail["reason"])
     assert f"watch-{KEY}-g1-" in event.detail["reason"]
     assert fleet.state.models[loser].status is ModelStatus.FORMER
-    assert "rolled_back" in [alarm.kind for alarm in alarms(fleet.state)]
+    assert "rolled_back" in [alarm.kind for alarm in active_alarms(fleet.state)]
     for _ in range(60):
         fleet.turn()
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert len(rollbacks(fleet)) == 1
     assert fleet.state.totals[KEY].promotions > 1, "later models are promoted"
     # The two models had a different result earlier on other nodes, so those nodes may appear to deviate.
-    assert {alarm.kind for alarm in alarms(fleet.state)} <= {"deviating_nodes"}
+    assert {alarm.kind for alarm in active_alarms(fleet.state)} <= {"deviating_nodes"}
     assert fleet.refused == []
 
 
@@ -59,10 +59,10 @@ def test_an_operator_who_brings_the_loser_back_is_not_overruled() -> None:
     fleet.score = lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 3
     loser = weak_once(fleet)
     fleet.score = lambda work: 2
-    fleet.apply(RollbackModel(KEY, loser, queries.champion(fleet.state, KEY), "it is better at long games"))
+    fleet.apply(RollbackModel(KEY, loser, queries.champion_digest(fleet.state, KEY), "it is better at long games"))
     for _ in range(20):
         fleet.turn()
-    assert queries.champion(fleet.state, KEY) == loser
+    assert queries.champion_digest(fleet.state, KEY) == loser
 
 
 def test_a_champion_as_strong_as_the_one_before_it_stays() -> None:

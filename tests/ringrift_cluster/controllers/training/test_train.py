@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training.train import queue_training, schedule
-from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.training.train import queue_training, scheduled_training_params
+from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
-from ringrift_cluster.diagnostics.pipeline import idle_stage
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.commands import Command, command_problem, encode_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -99,7 +99,9 @@ def test_where_games_come_before_the_first_model_training_waits_for_it() -> None
     cluster.do(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
     config = cluster.state.configs()[CONFIG]
-    training, selfplay = (idle_stage(cluster.state, CONFIG, config, stage) for stage in ("training", "selfplay"))
+    training, selfplay = (
+        explain_idle_stage(cluster.state, CONFIG, config, stage) for stage in ("training", "selfplay")
+    )
     assert training == selfplay != "", "both stages wait for the first model"
     cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
@@ -170,7 +172,9 @@ def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None
     cluster.do(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
-        assert LOST_INPUT_REASON in idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training")
+        assert LOST_INPUT_REASON in explain_idle_stage(
+            cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training"
+        )
         cluster.after(2 * RETRY_AFTER_MS, beating=("a",))
 
 
@@ -251,25 +255,25 @@ def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
 
 def test_the_window_grows_with_the_games_played_and_more_slowly_the_more_there_are() -> None:
     fixed = Training(Stage("run"), window_games=1_000)
-    assert window_games(fixed, 100) == window_games(fixed, 10**6) == 1_000
+    assert window_size_in_games(fixed, 100) == window_size_in_games(fixed, 10**6) == 1_000
     growing = replace(fixed, window_growth_percent=40)
-    assert [window_games(growing, games) for games in (500, 1_000, 1_100)] == [1_000, 1_000, 1_039]
+    assert [window_size_in_games(growing, games) for games in (500, 1_000, 1_100)] == [1_000, 1_000, 1_039]
     # KataGo's formula with c = 1,000, a = 0.65, b = 0.4.
-    assert window_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
+    assert window_size_in_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
 
 
 def test_steps_scale_with_new_games_and_the_excess_is_dropped() -> None:
     rules = Training(Stage("run"), games_between=200, steps_per_thousand_games=500)
-    assert schedule(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {"steps": "100"}
-    assert schedule(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {"steps": "150"}
-    assert schedule(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {"steps": "400"}
-    assert schedule(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
+    assert scheduled_training_params(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {"steps": "100"}
+    assert scheduled_training_params(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {"steps": "150"}
+    assert scheduled_training_params(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {"steps": "400"}
+    assert scheduled_training_params(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
 
 
 def test_parameters_hold_from_their_number_of_games_until_others_follow() -> None:
     rates = {10_000: {"learning_rate": "0.001"}, 500: {"learning_rate": "0.003", "batch_size": "64"}}
     rules = Training(Stage("run"), params_by_games=rates)
-    found = [schedule(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)]
+    found = [scheduled_training_params(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)]
     assert found == [{}, rates[500], rates[500], {"learning_rate": "0.001", "batch_size": "64"}]
 
 

@@ -9,12 +9,12 @@ from collections.abc import Callable, Collection
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.pipeline import pipeline
+from ringrift_cluster.api.routes.pipeline import build_pipeline_status
 from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
-from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
-from statemachine.alarms.current import alarms
+from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
@@ -130,7 +130,7 @@ def test_noise_in_an_empty_config_does_not_become_its_first_champion() -> None:
     assert until_judged(fleet) is ModelStatus.REJECTED
     for _ in range(10):
         fleet.turn()
-    assert queries.champion(fleet.state, KEY) not in ("", NOISE)
+    assert queries.champion_digest(fleet.state, KEY) not in ("", NOISE)
 
 
 def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it() -> None:
@@ -171,7 +171,7 @@ def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: C
 
 
 def failed_tests(fleet: Fleet) -> str:
-    return next((alarm.sentence for alarm in alarms(fleet.state) if alarm.kind == "failed_tests"), "")
+    return next((alarm.sentence for alarm in active_alarms(fleet.state) if alarm.kind == "failed_tests"), "")
 
 
 def refused(fleet: Fleet) -> list[Model]:
@@ -198,16 +198,18 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
     assert {fleet.state.models[digest].status for digest in given} == {ModelStatus.CANDIDATE}
     stages = {
         view.stage: view.state
-        for view in pipeline(fleet.state, KEY, fleet.state.configs()[KEY], Reasons(fleet.state)).stages
+        for view in build_pipeline_status(
+            fleet.state, KEY, fleet.state.configs()[KEY], SchedulingExplainer(fleet.state)
+        ).stages
     }
     assert "cannot open engine.so" in stages["evaluation"]
-    assert bool(queries.champion(fleet.state, KEY)) is ("initial" not in failing)
+    assert bool(queries.champion_digest(fleet.state, KEY)) is ("initial" not in failing)
     if mended == "the template":
         template = fleet.state.template("evaluation")
         assert template is not None
         fleet.apply(ChangeSetting("template/evaluation", settings_codec.encode(replace(template, argv=("sound",)))))
         if "initial" in failing:
-            turns(fleet, lambda: queries.champion(fleet.state, KEY) == given[0], most=20)
+            turns(fleet, lambda: queries.champion_digest(fleet.state, KEY) == given[0], most=20)
     else:
         fleet.beat(step_ms=4_800_000)
     judged = lambda: all(fleet.state.models[digest].status is not ModelStatus.CANDIDATE for digest in given)  # noqa: E731

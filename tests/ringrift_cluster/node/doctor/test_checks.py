@@ -20,8 +20,8 @@ import pytest
 from executors.agent.probe_jobs import ProbeRunner
 from executors.drivers.local import LocalDriver
 from executors.machine import torch_builds
-from executors.machine.disk_floor import DiskFloor
-from executors.machine.host import GIB, Disk
+from executors.machine.disk_floor import FreeSpaceThreshold
+from executors.machine.host import GIB, DiskSpace
 from ringrift_cluster.node.doctor import disk, gpus, jobs
 from ringrift_cluster.node.doctor.network import VoterAddress, check_clock, check_network
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
@@ -117,7 +117,7 @@ def test_a_deleted_or_incomplete_interpreter_fails(tmp_path: Path, monkeypatch: 
 
 
 def test_free_space_is_compared_with_the_floor() -> None:
-    checks = [disk.check_space(Disk(free * GIB, 1000 * GIB), DiskFloor(), "/data") for free in (21, 19)]
+    checks = [disk.check_space(DiskSpace(free * GIB, 1000 * GIB), FreeSpaceThreshold(), "/data") for free in (21, 19)]
     assert statuses(checks) == [OK, FAILED]
 
 

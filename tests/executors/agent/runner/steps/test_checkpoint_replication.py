@@ -40,7 +40,7 @@ def enable(cluster: MemoryCluster) -> None:
 
 
 def kept(cluster: MemoryCluster) -> list[str]:
-    return [row.digest for row in checkpoints.kept(cluster.state, cluster.work("w"))]
+    return [row.digest for row in checkpoints.retained_checkpoints(cluster.state, cluster.work("w"))]
 
 
 def events(cluster: MemoryCluster, kind: str) -> list[dict[str, str]]:
@@ -124,7 +124,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
         cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
         await eventually(lambda: not first.agent.runners)
         for digest in {"missing": digests[1:], "both": digests}.get(damage, ()):
-            blobs.location(digest).unlink()
+            blobs.path_for_digest(digest).unlink()
         job = cluster.place("w", "n2")
         if step is None:
             await second.says(job.job, "up")

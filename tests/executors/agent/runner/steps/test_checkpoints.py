@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from executors.jobs.checkpoint_archive import BadCheckpoint
-from executors.jobs.job_dir import Checkpoint
+from executors.jobs.job_dir import CheckpointDirectory
 from executors.storage.store import BlobStore
 from statemachine.commands import decode_command
 from statemachine.commands.cluster import ChangeSetting
@@ -48,8 +48,8 @@ def blobs_of(root: Path) -> BlobStore:
     return BlobStore(root / "artifacts")
 
 
-def made(root: Path, **files: str) -> Checkpoint:
-    found = Checkpoint(root, "w", blobs_of(root))
+def made(root: Path, **files: str) -> CheckpointDirectory:
+    found = CheckpointDirectory(root, "w", blobs_of(root))
     for name, text in files.items():
         path = found.path / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -76,8 +76,8 @@ def test_checkpoint_keeps_its_timestamps_on_another_node(tmp_path: Path) -> None
 
 
 def test_empty_checkpoint_is_ignored_and_items_never_share_one(tmp_path: Path) -> None:
-    assert Checkpoint(tmp_path, "w", blobs_of(tmp_path)).pack() is None
-    one, other = made(tmp_path, net="weights"), Checkpoint(tmp_path, "v", blobs_of(tmp_path))
+    assert CheckpointDirectory(tmp_path, "w", blobs_of(tmp_path)).pack() is None
+    one, other = made(tmp_path, net="weights"), CheckpointDirectory(tmp_path, "v", blobs_of(tmp_path))
     other.path.mkdir(parents=True)
     (other.path / "net").write_text("weights")
     os.utime(other.path / "net", (1_000_000, 1_000_000))
@@ -173,7 +173,7 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         cluster.must(StopJob(job.job, job.fence, "a test"))
         await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (digest,) = cluster.state.artifacts
-        one.agent.context.blobs.location(digest).unlink()
+        one.agent.context.blobs.path_for_digest(digest).unlink()
         await eventually(lambda: ready(cluster))
         job = cluster.place("w", "n2")
         await other.says(job.job, "up")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.tracking.reader import LossFiles
+from executors.tracking.reader import LossFileReader
 from tests.executors.agents import node, program, run
 from tests.executors.memory import eventually
 
@@ -26,7 +26,7 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
     monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 0.05)
 
     def steps() -> list[int]:
-        return [point.step for point in LossFiles(tmp_path / "n").points("", "w")]
+        return [point.step for point in LossFileReader(tmp_path / "n").points("", "w")]
 
     async def go() -> None:
         async with node(tmp_path / "n") as one:

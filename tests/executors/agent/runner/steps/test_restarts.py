@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from executors.agent.reconcile import AgentView, read_agent_view
+from executors.agent.reconcile import AgentClusterView, read_agent_view
 from executors.agent.runner.restart_policy import with_restart_count
-from executors.jobs.logs import Logs
+from executors.jobs.logs import JobLogReader
 from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.cluster import ChangeSetting
@@ -51,7 +51,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert one.cluster.state.peers["n1"].failures == 0
         status = one.agent.status()
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
-        assert Logs(tmp_path).tail("w.1") == "start 3\n"
+        assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
         await eventually(lambda: not one.agent.runners)
         assert not one.agent.context.state_db.entries()
 
@@ -108,7 +108,7 @@ async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gon
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
         await eventually(lambda: (tmp_path / "jobs" / f"w.1-{job.fence}.1" / "pids.json").exists())
-        assert not process_control.find_marked(first, "RINGRIFT_JOB_DIR")
+        assert not process_control.find_job_pids(first, "RINGRIFT_JOB_DIR")
         assert one.cluster.state.jobs[job.job].actual is Actual.RUNNING
 
 
@@ -121,7 +121,7 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
         gpus.used = 70 << 30
         one.cluster.place("w", "n1", gpus=("GPU-0",))
         await eventually(lambda: restarting(one))
-        await eventually(lambda: one.agent.node.unsettled)
+        await eventually(lambda: one.agent.node.unavailable_gpus)
         passes = one.agent.status().index
         await eventually(lambda: one.agent.status().index > passes + 2)
         assert len(starts(tmp_path)) == 1
@@ -216,7 +216,7 @@ async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_p
 
         async def behind(query: Any) -> Any:
             answer = await read(query)
-            return stale.setdefault("view", answer) if isinstance(answer.value, AgentView) else answer
+            return stale.setdefault("view", answer) if isinstance(answer.value, AgentClusterView) else answer
 
         one.cluster.read = behind
         await eventually(lambda: "view" in stale)

@@ -19,10 +19,10 @@ from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet import install
 from ringrift_cluster.cli.commands.fleet.install import resolve_machine
-from ringrift_cluster.cli.commands.fleet.update import outcome_of
-from ringrift_cluster.fleet.inventory import known_at
-from ringrift_cluster.fleet.ssh import Access
-from ringrift_cluster.fleet.update import Update, UpdateOutcome
+from ringrift_cluster.cli.commands.fleet.update import format_update_outcome
+from ringrift_cluster.fleet.inventory import restrict_to_feature_level
+from ringrift_cluster.fleet.ssh import SshAccessOptions
+from ringrift_cluster.fleet.update import MachineUpdateResult, UpdateOutcome
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
@@ -152,7 +152,7 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
 ) -> None:
     key = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
 
-    async def shown(machine: Machine, way: Access) -> str:
+    async def shown(machine: Machine, way: SshAccessOptions) -> str:
         return key if machine.address == "new" else ""
 
     def confirm(*_: object, **__: object) -> bool:
@@ -163,7 +163,7 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: in_terminal))
     monkeypatch.setattr("click.confirm", confirm)
     machines = {"a": Machine(address="new"), "b": Machine(address="old", host_key="pinned")}
-    found = install.with_host_keys(machines, Access(), accept_new=accept_new)
+    found = install.with_host_keys(machines, SshAccessOptions(), accept_new=accept_new)
     assert found == {"a": Machine(address="new", host_key=key if kept else ""), "b": machines["b"]}
     said = capsys.readouterr().err
     assert (asyncssh.import_public_key(key).get_fingerprint() in said) == (accept_new or in_terminal)
@@ -193,8 +193,8 @@ def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, p
 
 def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_keep():
     machine = Machine(address="10.0.0.1", jump="door", folder="/data/nodes")
-    assert known_at(machine, 2) == Machine(address="10.0.0.1")
-    assert known_at(machine, 3) == machine
+    assert restrict_to_feature_level(machine, 2) == Machine(address="10.0.0.1")
+    assert restrict_to_feature_level(machine, 3) == machine
 
 
 def test_unknown_machine_name_gets_a_usage_hint():
@@ -219,13 +219,13 @@ def test_a_setting_that_no_node_takes_is_refused_before_anybody_logs_in(fleet, g
 @pytest.mark.parametrize(
     "update",
     [
-        Update("m1", UpdateOutcome.UNCHANGED),
-        Update("m1", UpdateOutcome.ROLLED_BACK, "to 0.2.0"),
-        Update("m1", UpdateOutcome.DOWN, "timeout"),
+        MachineUpdateResult("m1", UpdateOutcome.UNCHANGED),
+        MachineUpdateResult("m1", UpdateOutcome.ROLLED_BACK, "to 0.2.0"),
+        MachineUpdateResult("m1", UpdateOutcome.DOWN, "timeout"),
     ],
 )
-def test_what_became_of_a_machine_is_one_readable_line(update: Update) -> None:
-    (line,) = outcome_of(update).splitlines()
+def test_what_became_of_a_machine_is_one_readable_line(update: MachineUpdateResult) -> None:
+    (line,) = format_update_outcome(update).splitlines()
     assert mentions(line, update.name, update.outcome.value, update.detail)
 
 
@@ -240,4 +240,4 @@ def test_a_file_that_would_keep_a_node_from_starting_is_refused_before_it_is_sen
     file = tmp_path / "secrets"
     file.write_text(content)
     with raises_with(ValueError, said):
-        install.files_of([f"{setting}={file}"], "gpu-1")
+        install.read_setting_files([f"{setting}={file}"], "gpu-1")

@@ -12,9 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, created_lines
+from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, format_created_cluster
 from ringrift_cluster.cli.core.command import Command
-from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from tests.support.messages import mentions
@@ -22,8 +22,10 @@ from tests.support.messages import mentions
 OWN = "https://10.0.0.1:8770,https://10.0.0.2:8770"
 
 
-def show(call: CliCall) -> None:
-    click.echo(f"{call.api} {call.ca and call.ca.name} {call.token or (call.secret_file and call.secret_file.name)}")
+def show(call: CliContext) -> None:
+    click.echo(
+        f"{call.api} {call.ca and call.ca.name} {call.token or (call.token_file_path and call.token_file_path.name)}"
+    )
 
 
 @pytest.mark.parametrize(
@@ -59,9 +61,9 @@ def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
     own.keep_addresses(OWN.split(","))
     rows = [VoterRow(name, "", f"https://{name}:1", "", "voter", "voter", 0, 0, 0) for name in "de"]
     client: Any = SimpleNamespace(voters=lambda: VoterList(rows, 1, "d"))
-    CliCall("https://10.0.0.9:8770").save_voter_addresses(client)
+    CliContext("https://10.0.0.9:8770").save_voter_addresses(client)
     assert own.addresses() == OWN, "it was another cluster"
-    CliCall("https://10.0.0.1:8770").save_voter_addresses(client)
+    CliContext("https://10.0.0.1:8770").save_voter_addresses(client)
     assert own.addresses() == "https://d:1,https://e:1"
 
 
@@ -71,10 +73,10 @@ def test_required_manual_steps_are_printed_after_cluster_creation(monkeypatch: p
     made = CreatedCluster(
         "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], []
     )
-    (line,) = [line for line in created_lines(made) if "ringrift-node" in line]
+    (line,) = [line for line in format_created_cluster(made) if "ringrift-node" in line]
     assert made.next in line
     monkeypatch.setenv("RINGRIFT_API", "elsewhere:1")
-    said = "\n".join(created_lines(msgspec.structs.replace(made, missing=["b"], down=["c"])))
+    said = "\n".join(format_created_cluster(msgspec.structs.replace(made, missing=["b"], down=["c"])))
     assert mentions(said, "b")
     assert "ringrift-node fleet update --restart --only c" in said
     assert "unset RINGRIFT_API" in said
