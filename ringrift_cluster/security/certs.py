@@ -305,7 +305,7 @@ class RevocationReason(StrEnum):
 _FLAGS = {
     RevocationReason.UNSPECIFIED: x509.ReasonFlags.unspecified,
     RevocationReason.KEY_COMPROMISE: x509.ReasonFlags.key_compromise,
-    RevocationReason.SUPERSEDED: x509.ReasonFlags.superseded_snapshots,
+    RevocationReason.SUPERSEDED: x509.ReasonFlags.superseded,
     RevocationReason.CESSATION: x509.ReasonFlags.cessation_of_operation,
 }
 

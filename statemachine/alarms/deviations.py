@@ -105,9 +105,9 @@ def node_score_deviations(pairs: Iterable[Pair], below: float = math.inf, most: 
     for pair, nodes in pairs:
         if most <= 0:
             break
-        misses_before = compare_node_scores.cache_info().distance_outside
+        misses_before = compare_node_scores.cache_info().misses
         compared.append((pair, nodes, compare_node_scores(nodes)))
-        most -= len(nodes) * (compare_node_scores.cache_info().distance_outside - misses_before)
+        most -= len(nodes) * (compare_node_scores.cache_info().misses - misses_before)
     test_count = sum(len(comparisons) for _, _, comparisons in compared)
     rows = []
     for (config, a, b, _), nodes, comparisons in compared:
