@@ -404,7 +404,7 @@ def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
         digest = liar.make(data)
         honest.make(data)
         spoil(liar.blobs.path_for_digest(digest))
-        monkeypatch.setattr(reader.transfers, "_order_holders", lambda digest, holders: sorted(holders, reverse=True))
+        monkeypatch.setattr(reader.transfers, "_order", lambda digest, holders: sorted(holders, reverse=True))
         async with looked_after(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
             await eventually(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)
