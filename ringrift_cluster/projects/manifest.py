@@ -221,10 +221,8 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     programs = {name: table for name, table in tables.items() if name not in top_level_fields}
     if unknown_field := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
         raise BadProject(
-
-                f"{file} has an unknown top-level field {unknown_field!r}"
-                f"{known_names_hint(unknown_field, top_level_fields)}"
-
+            f"{file} has an unknown top-level field {unknown_field!r}"
+            f"{known_names_hint(unknown_field, top_level_fields)}"
         )
     if missing := next((name for name in STAGES if name not in programs), ""):
         close_names = find_similar_names(missing, programs.keys() - {*STAGES}, most=1)

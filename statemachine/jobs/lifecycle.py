@@ -327,8 +327,7 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
 
 
 def void_match(txn: Txn, cmd: VoidMatch) -> bool:
-    """Void a match, subtracting it from the standings and from its gauntlet (see `gauntlets.update_gauntlet_totals`).
-    """
+    """Void a match, subtracting it from the standings and from the totals of its gauntlet."""
     match = txn.matches.require(cmd.match)
     if match.voided:
         return False
