@@ -197,7 +197,7 @@ def test_fleet(shell: Shell, snapshot: SnapshotAssertion) -> None:
         fleet import hosts.yaml --dry-run
         fleet import hosts.yaml
         fleet list
-        fleet give-back cpu-1 --reason unused
+        fleet terminate cpu-1 --reason unused
         fleet forget gpu-2
     """
     assert shell(script) == snapshot

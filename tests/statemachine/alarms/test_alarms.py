@@ -89,7 +89,7 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
     (alarm,) = found()
     assert alarm.count == 1
     assert "no such option --bord" in alarm.sentence
-    assert f"gauntlet run {CONFIG} --model {digest_of('new')}" in alarm.sentence
+    assert f"gauntlet start {CONFIG} --model {digest_of('new')}" in alarm.sentence
     cluster.do(PromoteModel(CONFIG, digest_of("late"), digest_of("old"), Evidence("operator", note="good")))
     assert found() == []
 
