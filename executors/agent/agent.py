@@ -316,7 +316,7 @@ class Agent:
     async def _serve(self) -> None:
         await self.heartbeat.join()
         await self._kill_leftover_processes()
-        self._start_limits.seen()
+        self._start_limits.record_assignments_read()
         await _run_until_first_done(
             self._watch_cluster_state(),
             self._check_and_reconcile(),
@@ -393,7 +393,7 @@ class Agent:
         assigned = {(a.job.job, a.job.fence): a for a in view.assignments}
         if not is_stale:
             self._index = index
-            self._start_limits.seen()
+            self._start_limits.record_assignments_read()
             if view.timing != self.context.timing:
                 self.context.timing = view.timing
                 self.heartbeat.reschedule()

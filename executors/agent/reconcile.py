@@ -261,7 +261,7 @@ class JobStartLimiter:
         self._allowed_at_s = 0.0
         self._seen_s = 0.0
 
-    def seen(self) -> None:
+    def record_assignments_read(self) -> None:
         """Record that a reconciliation pass has just read this node's assignments."""
         self._seen_s = self._context.clock.boot_s()
 

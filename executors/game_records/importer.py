@@ -113,7 +113,7 @@ def _select_output_rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> O
     return max(candidates, key=fit, default=None)
 
 
-def _expected_fields(config: str) -> dict[str, str]:
+def _config_field_values(config: str) -> dict[str, str]:
     """Return the field values that identify a config's games in RingRift databases and JSON Lines files."""
     board = parse_config_key(config)
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
@@ -123,7 +123,7 @@ def _read_jsonl(
     path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str
 ) -> GameFile:
     """Write the accepted lines to `copy`. If the rule does not locate the moves, lines may have any format."""
-    expected_fields = _expected_fields(config)
+    expected_fields = _config_field_values(config)
     strict = rule is None or bool(rule.distinct)
     moves_key = rule.distinct if rule else MOVES["lines"]
     games, skipped = 0, Counter[str]()
@@ -190,7 +190,9 @@ def _read_database(
             )
         columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quote_identifier(table)})")}
         conditions = [_sql_equals(column, value) for column, _, value in [condition.partition("=")] if column]
-        conditions += [_sql_equals(name, value) for name, value in _expected_fields(config).items() if name in columns]
+        conditions += [
+            _sql_equals(name, value) for name, value in _config_field_values(config).items() if name in columns
+        ]
         from_clause = f"FROM {quote_identifier(table)} WHERE {' AND '.join(conditions) or 'true'}"
         (total,), (games,) = (
             database.execute(f"SELECT count(*) {clause}").fetchone()

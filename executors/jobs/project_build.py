@@ -53,7 +53,7 @@ def _environment_dir(python: str) -> str:
     return str(PurePosixPath(python).parent.parent)
 
 
-def template_in_built_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
+def bind_template_to_build(program: Template, version: ProjectVersion, tree: Path) -> Template:
     """Return a copy of the template that runs in the built source tree of a code version."""
     from msgspec.structs import replace  # Imported lazily, because the build process does not need it.
 

@@ -67,7 +67,7 @@ class StoreOwnership:
         owner = self.owner()
 
         def is_foreign(digest: str) -> bool:
-            record = _read_file_metadata(self._blobs.path_for_digest(digest))
+            record = _load_artifact_metadata(self._blobs.path_for_digest(digest))
             if record is not None and record.cluster_id != cluster_id:
                 return True
             return record is None and owner != cluster_id and digest not in self._blobs.awaiting_metadata
@@ -114,7 +114,7 @@ class StoreOwnership:
         orphans = []
         for digest in digests:
             path = self._blobs.orphans / digest
-            record = _read_file_metadata(path) or ArtifactMetadata("")
+            record = _load_artifact_metadata(path) or ArtifactMetadata("")
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
                 status = path.stat()
                 file_format = "" if record.artifact else metadata.detect_format(file.read(metadata.HEAD_BYTES))
@@ -129,6 +129,6 @@ def _read_bytes_if_present(path: Path) -> bytes | None:
         return None
 
 
-def _read_file_metadata(file: Path) -> ArtifactMetadata | None:
+def _load_artifact_metadata(file: Path) -> ArtifactMetadata | None:
     content = _read_bytes_if_present(metadata_path(file))
     return None if content is None else metadata.decode(content)

@@ -60,14 +60,14 @@ def parse_line(line: str) -> LossReport | None:
     line = line[:MAX_LINE_CHARS]
     if not mentions_loss(line):
         return None
-    losses = dict(_named_values(_LOSS, line))
+    losses = dict(_parse_loss_pairs(_LOSS, line))
     # An integer after `value` or `total` is a count, not a loss.
-    parts = {f"{name}_loss": value for name, value in _named_values(_PART, line) if not value.is_integer()}
+    parts = {f"{name}_loss": value for name, value in _parse_loss_pairs(_PART, line) if not value.is_integer()}
     losses = {name: value for name, value in (parts | losses).items() if _is_loss_name(name)}
     return LossReport(losses, _extract_progress_counters(_COUNTER.findall(line))) if losses else None
 
 
-def _named_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
+def _parse_loss_pairs(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
     for match in pattern.finditer(line):
         if (value := parse_loss_value(match["value"])) is not None:
             yield normalize_name(match["name"]), value

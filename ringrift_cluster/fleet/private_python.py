@@ -75,8 +75,8 @@ def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) ->
             _download_python(files, prefix)
         except ServiceFailed as error:
             raise ServiceFailed(
-                f"cannot install Python {VERSION}, which requires access to PyPI and conda-forge. Alternatively, "
-                f"install Python 3.11 or newer with venv yourself and specify it with --python: {error}"
+                f"cannot install Python {VERSION}: {error}; the installation needs access to PyPI and conda-forge. "
+                "Alternatively, install Python 3.11 or newer with venv yourself and specify it with --python"
             ) from error
         (prefix / UNFINISHED).rename(prefix / COMPLETE)
     return {}

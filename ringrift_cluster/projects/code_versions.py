@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.jobs.project_build import BuildFailed, run_build_commands, template_in_built_tree
+from executors.jobs.project_build import BuildFailed, bind_template_to_build, run_build_commands
 from executors.jobs.templates import input_list_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
@@ -69,7 +69,7 @@ def unpack(project: Project, packed: PackedVersion, place: Path) -> Project:
     except BadProject as error:
         raise BadProject(f"{unpacked_file_hint(str(error), project.checkout, folder)}{error}") from error
     stages = tuple(
-        replace(stage, program=template_in_built_tree(stage.program, version, folder)) for stage in project.stages
+        replace(stage, program=bind_template_to_build(stage.program, version, folder)) for stage in project.stages
     )
     return replace(project, checkout=folder, stages=stages)
 

@@ -176,7 +176,7 @@ class Handshake:
             self._pending.mark_authenticated(pending, their_hello.node_id)
         their_response = await greetings.next()
         if not isinstance(their_response, HandshakeResponse):
-            raise HandshakeFailed("expected a Welcome message in response to Hello")
+            raise HandshakeFailed("expected a handshake response after the Hello message")
         if our_response.reason:
             # Ignore the response of a rejected node, especially any claim about this voter's log.
             self._counters.refusals[our_response.reason] += 1

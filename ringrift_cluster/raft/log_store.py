@@ -92,8 +92,9 @@ BEGIN;
 CREATE TABLE entries (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NOT NULL, data BLOB NOT NULL);
 CREATE TABLE facts (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 """
-#: Number of pages after which the write-ahead log is checkpointed and restarted, and its size in bytes by then.
+#: Number of pages after which the write-ahead log is checkpointed and restarted.
 WAL_CHECKPOINT_PAGES = 1000
+#: Size that the write-ahead log reaches before a checkpoint.
 WAL_BYTES = 32 + (WAL_CHECKPOINT_PAGES + 64) * (24 + 4096)
 #: Name of the summary row in the `facts` table.
 _SUMMARY = "seal"

@@ -57,7 +57,7 @@ class ReservationDemand(NamedTuple):
 def reserve_training(
     state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
-    """Return the first runnable training item of each config with its allocation, within the fair share of training."""
+    """Return each config's first runnable training item and its allocation, until training exceeds its fair share."""
     reservations: list[tuple[Work, Allocation]] = []
     unserved = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()

@@ -57,7 +57,7 @@ def _leaving_since_ms(state: State, peer: Peer) -> int | None:
 
 
 def _under_replicated_models(state: State) -> Iterator[Alarm]:
-    """Report models with fewer copies on reachable storage than are configured and possible.
+    """Report models with too few copies: fewer than configured, although more storage nodes could hold one.
 
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not
     under-replicated: no copy can be made of it.

@@ -28,7 +28,7 @@ from statemachine.types import Evidence
 
 #: Prior weight added to every bin, so that identical results still have a nonzero variance.
 PRIOR = 1e-3
-#: Lower limit for the variance, to avoid overconfidence in the mean (one half point in 100 groups).
+#: Lower limit for the variance, so that nearly identical results do not make the test overconfident.
 MIN_VARIANCE = 1e-3
 
 

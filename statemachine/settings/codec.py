@@ -91,7 +91,7 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
 
 
 def is_removable(name: str, level: int = NEWEST) -> bool:
-    """Return whether a setting can be removed at a feature level. Other settings can only be changed or disabled."""
+    """Return whether a setting can be removed at a feature level. Most settings can only be changed or disabled."""
     group, separator, _ = name.partition("/")
     return bool(separator) and group in REMOVAL_LEVELS and level >= REMOVAL_LEVELS[group]
 

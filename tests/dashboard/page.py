@@ -100,7 +100,7 @@ class Page:
         self.browser.find_element(By.CSS_SELECTOR, selector).send_keys(text)
 
     def press(self, key: str) -> None:
-        webdriver.ActionChains(self.browser).send_keys(getattr(Keys, key)).perform_action()
+        webdriver.ActionChains(self.browser).send_keys(getattr(Keys, key)).perform()
 
     def submit(self, reason: str, form: str = "form") -> None:
         """Submit a form of the dialog with a reason, and wait until the dialog shows the outcome or closes."""

@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.context import AgentContext
-from executors.jobs.project_build import BuildFailed, template_in_built_tree
+from executors.jobs.project_build import BuildFailed, bind_template_to_build
 from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobError
 from statemachine import queries
@@ -117,7 +117,7 @@ async def _prepare_stage_template(context: AgentContext, stage_program: StagePro
         )
     resolve_holders = partial(context.resolve_file_holders, packed.digest)
     tree = await projects.tree(stage_program.version, partial(context.transfers.fetch, packed, resolve_holders))
-    return template_in_built_tree(program, stage_program.version, tree)
+    return bind_template_to_build(program, stage_program.version, tree)
 
 
 def template_without_tree_copy(program: Template) -> Template:

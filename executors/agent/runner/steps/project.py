@@ -6,7 +6,7 @@ from functools import partial
 
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
-from executors.jobs.project_build import BuildFailed, template_in_built_tree
+from executors.jobs.project_build import BuildFailed, bind_template_to_build
 from executors.storage.fetch import FetchFailed
 from executors.storage.packed_tree import TreeArchiveError
 
@@ -35,4 +35,4 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
             runner.context.programs.record_fetch_failure(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
-    start.template = template_in_built_tree(template, version, tree)
+    start.template = bind_template_to_build(template, version, tree)

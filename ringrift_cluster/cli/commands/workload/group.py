@@ -12,7 +12,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.jobs.project_build import template_in_built_tree
+from executors.jobs.project_build import bind_template_to_build
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.workload.adopt import adopt
@@ -195,7 +195,7 @@ def _bind_template_to_build(template: Template, work_dir: Path, call: CliContext
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
         client.download(version.digest, work_dir / "project.tar.gz")
     unpack_and_build(work_dir / "project.tar.gz", version, work_dir / template.project)
-    return template_in_built_tree(template, version, work_dir / template.project)
+    return bind_template_to_build(template, version, work_dir / template.project)
 
 
 def _dry_run_lines(run: DryRun) -> Iterable[Printable]:
