@@ -341,7 +341,7 @@ class ConsensusThread:
         self._stopping = True
         self._wake.set()
 
-    # Transport callbacks (see transport.TransportOwner)
+    # Transport callbacks (see transport.TransportCallbacks)
 
     def hello(self, nonce: bytes) -> Hello:
         return self.voter.membership.hello(nonce)

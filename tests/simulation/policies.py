@@ -30,8 +30,8 @@ class Policies(ControllerManager):
         self._voter = voter
         self._world = world
 
-    async def _propose(self, name: str, commands: Sequence[Command]) -> int:
+    async def _propose_batch(self, name: str, commands: Sequence[Command]) -> int:
         led_ago = self._world.now - self._voter.led_at
         if led_ago > LOOK_S:
             self._world.fail(f"the controller {name} of {self._voter.name} acted {led_ago:.1f} s after it had led")
-        return await super()._propose(name, commands)
+        return await super()._propose_batch(name, commands)

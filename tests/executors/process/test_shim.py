@@ -352,7 +352,7 @@ from executors.machine import host
 from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 order = shim_client.ShimOrder((sys.executable, "-c", {UNTIL_GO!r}), mark, {str(folder)!r})
-process = shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 600, host.boot_id())
+process = shim_client.start(Path({str(folder)!r}), order, shim.seconds_since_boot() + 600, host.boot_id())
 print(process.pid, process.ticks, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
@@ -380,7 +380,7 @@ from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 program = (sys.executable, "-c", "import time; time.sleep(60)")
 order = shim_client.ShimOrder(program, mark, "/", grace_s=0.2, margin_s=100.0)
-shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 100.6, host.boot_id())
+shim_client.start(Path({str(folder)!r}), order, shim.seconds_since_boot() + 100.6, host.boot_id())
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)

@@ -35,6 +35,7 @@ LIGHT = {
     "executors.text.suggestions",
     "executors.text.numbers",
     "executors.engines.positions",
+    "executors.text.decoder_errors",
     "executors.text.files",
     "executors.engines.protocol",
     "executors.storage",

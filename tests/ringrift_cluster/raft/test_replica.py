@@ -296,7 +296,7 @@ async def test_disk_failure_during_shutdown_does_not_block_waiters(tmp_path, ord
         thread = voter._thread
         if orderly:
             thread._store.write = fail
-            thread.call(lambda: (thread.voter.journal._note("odd", "1"), thread.stop()))
+            thread.call(lambda: (thread.voter.journal._update_metadata("odd", "1"), thread.stop()))
         else:
             thread._calls.extend([fail, fail])
             thread.call(lambda: None)

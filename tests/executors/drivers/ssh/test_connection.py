@@ -119,7 +119,7 @@ async def test_an_agent_that_lost_the_host_to_another_starts_nothing_there(serve
         await old.call("start", name="w1-1", order=order, lease=1e12)
     with pytest.raises(RemoteError) as claim:
         await old.call("claim", incarnation=1, held=[])
-    assert start.value.kind == claim.value.kind == "Superseded"
+    assert start.value.kind == claim.value.kind == "HostClaimedByOtherAgent"
     await old.close()
     await new.close()
 
