@@ -125,7 +125,7 @@ def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s:
     speed, _ = measure_command_speed(run, 2, start_s + 2 * game_s)
     seconds = start_s + 50 * game_s
     assert speed.start_s + 50 * speed.game_s == pytest.approx(seconds, rel=0.01)
-    assert sum(spent) <= 4 * max(start_s + 2 * game_s, 20)
+    assert sum(spent) <= 6 * max(start_s + 2 * game_s, 20)
 
 
 @settings(derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -39,7 +39,12 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
         return tmp_path / digest
 
     context: Any = SimpleNamespace(
-        data_dir=tmp_path, read=read, on_disk=on_disk, blobs=SimpleNamespace(touch=touch), projects=None, clock=Clock()
+        data_dir=tmp_path,
+        read=read,
+        run_in_disk_pool=on_disk,
+        blobs=SimpleNamespace(touch=touch),
+        projects=None,
+        clock=Clock(),
     )
     made = PlayEnginePool(context)
     yield made

@@ -34,7 +34,7 @@ def games(tmp_path: Path) -> GameViewCache:
         return call(*args)
 
     blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
-    context: Any = SimpleNamespace(data_dir=tmp_path, read=read, on_disk=on_disk, blobs=blobs, projects=None)
+    context: Any = SimpleNamespace(data_dir=tmp_path, read=read, run_in_disk_pool=on_disk, blobs=blobs, projects=None)
     return GameViewCache(context)
 
 
