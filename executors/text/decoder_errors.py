@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import re
+from collections.abc import Callable
+from typing import Any
 
 from statemachine.types import HEX, HEX_OR_NOTHING, NAME
 
@@ -47,6 +50,29 @@ def explain(error: Exception, root: str = "$") -> str:
     if invalid := re.fullmatch(r"Invalid (?:enum )?value (.*)", problem, re.DOTALL):
         return f"{subject} cannot be {invalid[1]}{suffix}"
     return f"{subject}: {problem}{suffix}" if field else text
+
+
+def name_map_key(message: str, error: Exception, data: Any, convert: Callable[[Any], object]) -> str:
+    """Replace the first `[...]` in the message for `error` with the key of the map entry that `convert` rejects.
+
+    msgspec does not report map keys, so each entry is converted separately.
+    """
+    located = _LOCATED.fullmatch(str(error))
+    if not located or "[...]" not in located[3]:
+        return message
+    entries = data = copy.deepcopy(data)
+    for field, index in re.findall(r"\.([^.\[]+)|\[(\d+)\]", located[3].partition("[...]")[0]):
+        entries = entries[field or int(index)]
+    candidates = dict(entries)
+    for key, value in candidates.items():
+        entries.clear()
+        entries[key] = value
+        try:
+            convert(data)
+        except ValueError as entry_error:
+            if str(entry_error) == str(error):
+                return message.replace("[...]", f".{key}", 1)
+    return message
 
 
 def _type_names(union: str) -> str:

@@ -16,7 +16,7 @@ from executors.jobs.templates import input_list_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.packed_tree import TreeArchiveError
-from ringrift_cluster.projects import checkout_files, packing_rules
+from ringrift_cluster.projects import checkout_files, packing_rules, shell_commands
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from statemachine.settings.projects import ProjectVersion
@@ -49,8 +49,8 @@ def pack(project: Project, place: Path) -> PackedVersion:
         commit=files.commit,
         clean=files.clean,
         packed_at_ms=time.time_ns() // 1_000_000,
-        build=project.build.commands,
-        python=project.build.built_interpreter_path(),
+        build=shell_commands.build_commands(project.build),
+        python=shell_commands.built_interpreter_path(project.build),
         stages=sha256_of(manifest_file)[:16] if (manifest_file := project.checkout / FILE).is_file() else "",
     )
     notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
@@ -116,7 +116,7 @@ def template_for_version(program: Template, project: Project) -> Template:
     """Return the job template, changed to run in the selected code version if the project's code is distributed."""
     if not project.travels:
         return program
-    built_python = project.build.built_interpreter_path()
+    built_python = shell_commands.built_interpreter_path(project.build)
     defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
     return replace(program, tree="", project=project.travels, defaults=defaults)
 

@@ -1,38 +1,6 @@
 """Parses `ringrift.toml`, the file in a project directory that defines the project's pipeline stages.
 
-    configs = ["hex8_2p"]
-
-    [initial]                                   # creates the first model
-    run = "python init.py --seed {seed} --out {out}/model.pt"
-    outputs = [{ glob = "*.pt", kind = "model" }]
-
-    [selfplay]
-    run = "python play.py --model {model} --games {games} --seed {seed} --out {out}/games.jsonl"
-    outputs = [{ glob = "*.jsonl", kind = "games", count = "lines", unit = "games" }]
-
-    [training]
-    run = "python train.py --games {inputs:games} --init {init} --out {out}/model.pt"
-    outputs = [{ glob = "*.pt", kind = "model" }]
-
-    [evaluation]
-    run = "python match.py {a} {b} --games {games}"
-    summary = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
-
-    [show]                                      # optional: prints one game for viewing
-    run = "python show.py {games} {number}"
-
-    [play]                                      # optional: lets users play against a model
-    run = "python answer.py {model}"
-
-A stage either has the fields of a job template, with `run` in place of `argv`, or selects a built-in `template`.
-`params` sets the parameters of its work items, and `trial` overrides them for trial runs. If no node has a GPU, `cpu`
-adds parameters and `template_on_cpu` replaces the template. Any other table is a preprocessing stage; these run in file
-order between self-play and training. `[loop.selfplay]`, `[loop.training]` and `[loop.gate]` set fields of the cluster
-setting config/KEY.
-
-    [build]                                     # runs once per machine and code version, before the first job
-    run = ["python3 -m venv .venv", ".venv/bin/pip install -r requirements.txt"]
-    python = ".venv/bin/python"                 # the stages' interpreter; required if `run` does not imply it
+The keys and their descriptions are in `manifest_tables`.
 """
 
 from __future__ import annotations
@@ -40,25 +8,33 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import shlex
-import tomllib
+import unicodedata
 from collections.abc import Collection, Mapping, Sequence
-from pathlib import Path, PurePosixPath
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any
 
 import msgspec
-from msgspec import Raw, Struct
+from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.jobs import templates
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names, known_names_hint
-from ringrift_cluster.protocol.decoding import decode_setting, describe_error
+from ringrift_cluster.projects import shell_commands
+from ringrift_cluster.projects.manifest_tables import (
+    STAGE_KEYS,
+    TEMPLATE_KEYS,
+    BuildCommands,
+    ProjectFile,
+    StageFields,
+    as_text,
+    convert_table,
+)
+from ringrift_cluster.protocol.decoding import decode_setting
+from statemachine.settings.codec import MAX_KEY, describe_field_conflict
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
-from statemachine.types import Needs
-
-T = TypeVar("T")
+from statemachine.types import NAME, Needs
 
 FILE = "ringrift.toml"
 #: The required stages. Tables with other names are preprocessing stages.
@@ -81,8 +57,6 @@ REQUIRED_OUTPUTS: dict[str, dict[str, list[str]]] = {
     "selfplay": {"require_outputs": ["games"], "require_counts": ["games"]},
     "training": {"require_outputs": ["model"]},
 }
-#: Matches a command that creates a virtual environment, and captures the environment's directory.
-_ENVIRONMENT = re.compile(r"(?:-m venv|\bvirtualenv|\buv venv|\buv sync)(?: +--?[a-z][^ ]*)*(?: +([^ ;&|-][^ ;&|]*))?")
 _HERE = Path(__file__).parent
 #: Directory of the built-in job templates, which run the scripts of a RingRift checkout.
 TEMPLATES = _HERE.parent / "deploy" / "templates"
@@ -124,26 +98,6 @@ class ProjectStage(Struct, frozen=True):
     trial: dict[str, str]
 
 
-class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
-    """The build commands that each machine runs in a code version before the version's first job."""
-
-    run: str | tuple[str, ...] = ()
-    #: Path of the interpreter that the build creates, relative to the project directory.
-    python: str = ""
-
-    @property
-    def commands(self) -> tuple[str, ...]:
-        return (self.run,) if isinstance(self.run, str) else self.run
-
-    def built_interpreter_path(self) -> str:
-        """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
-        environments = [match[1] or ".venv" for command in self.commands for match in _ENVIRONMENT.finditer(command)]
-        python = PurePosixPath(self.python or (f"{environments[-1]}/bin/python" if environments else ""))
-        if python.is_absolute() or ".." in python.parts:
-            raise ValueError(f"invalid `python` in [build]: {python}; expected a relative path inside the project")
-        return str(python) if python.parts else ""
-
-
 class Project(Struct, frozen=True):
     checkout: Path
     #: Whether the project is configured for nodes with GPUs.
@@ -155,26 +109,6 @@ class Project(Struct, frozen=True):
     build: BuildCommands = BuildCommands()
     #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
     travels: str = ""
-
-
-class _StageFields(Struct, frozen=True):
-    """The fields of a stage's table that are not job template fields."""
-
-    run: str = ""
-    template: str = ""
-    template_on_cpu: str = ""
-    params: dict[str, str | int | float] = {}
-    cpu: dict[str, str | int | float] = {}
-    trial: dict[str, str | int | float] = {}
-
-
-class _ProjectFile(Struct, frozen=True):
-    configs: tuple[str, ...] = ()
-    #: Files whose presence identifies a checkout of a built-in project.
-    files: tuple[str, ...] = ()
-    loop: dict[str, dict[str, Any]] = {}
-    loop_on_cpu: dict[str, dict[str, Any]] = {}
-    build: BuildCommands = BuildCommands()
 
 
 def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
@@ -205,7 +139,7 @@ def builtin_template(name: str) -> Template:
     if not path.is_file():
         available = ", ".join(sorted(file.stem for file in TEMPLATES.glob("*.json")))
         raise BadProject(f"unknown built-in template {name!r}; available templates: {available}")
-    return _decode_template(name, Raw(path.read_bytes()))
+    return msgspec.json.decode(path.read_bytes(), type=Template)
 
 
 def template_for_checkout(template: Template, checkout: Path, python: str) -> Template:
@@ -217,7 +151,7 @@ def template_for_checkout(template: Template, checkout: Path, python: str) -> Te
 def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     """Parse and validate a project's `ringrift.toml`. Raises BadProject."""
     tables = _read_toml(file)
-    top_level_fields = _ProjectFile.__struct_fields__
+    top_level_fields = ProjectFile.__struct_fields__
     programs = {name: table for name, table in tables.items() if name not in top_level_fields}
     if unknown_field := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
         raise BadProject(
@@ -232,8 +166,9 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY)]
     names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
-        project_file = _convert(tables, _ProjectFile, "")
-        project_file.build.built_interpreter_path()
+        project_file = convert_table(tables, ProjectFile, "")
+        shell_commands.build_commands(project_file.build)
+        shell_commands.built_interpreter_path(project_file.build)
         stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
@@ -293,11 +228,26 @@ def build_game_config(project: Project, key: str) -> GameConfig:
     value |= {name: stages[name] for name in (SHOW, PLAY) if name in stages}
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
     try:
-        decoded = decode_setting(f"config/{key}", msgspec.json.encode(value).decode())
+        config = convert_table(msgspec.to_builtins(value), GameConfig, "loop")
+        decode_setting(f"config/{key}", msgspec.json.encode(value).decode())
     except ValueError as error:
         raise BadProject(f"invalid [loop] in {project.checkout / FILE}: {error}") from error
-    assert isinstance(decoded, GameConfig)  # Guaranteed by the "config/" prefix.
-    return decoded
+    return config
+
+
+def name_from_directory(checkout: Path) -> str:
+    """Derive a valid name from a checkout's directory, such as `my-engine` from `My Engine`."""
+    letters = unicodedata.normalize("NFKD", checkout.name.lower())
+    unaccented = "".join(letter for letter in letters if not unicodedata.combining(letter))
+    if re.fullmatch(NAME, unaccented):
+        return unaccented
+    return "-".join(re.findall(r"[a-z0-9]+", unaccented)) or "project"
+
+
+def _template_name(checkout: Path, stage: str, suffix: str = "") -> str:
+    """Return the name of a stage's job template. The directory name is shortened if the name would be too long."""
+    ending = f"-{stage}{suffix}"
+    return name_from_directory(checkout)[: max(1, MAX_KEY - len(ending))] + ending
 
 
 def checkout_hash(checkout: Path) -> str:
@@ -313,63 +263,64 @@ def with_unique_template_names(project: Project, others: Collection[str], first:
     """
 
     def named(stage: ProjectStage) -> ProjectStage:
-        has_default_name = stage.template == f"{project.checkout.name.lower()}-{stage.name}"
-        name = f"{first.name.lower()}-{stage.name}" if has_default_name else stage.template
-        return replace(stage, template=f"{name}-{checkout_hash(first)}" if name in others else name)
+        suffix = f"-{checkout_hash(first)}"
+        if stage.template != _template_name(project.checkout, stage.name):
+            return replace(stage, template=stage.template + suffix) if stage.template in others else stage
+        name = _template_name(first, stage.name)
+        return replace(stage, template=_template_name(first, stage.name, suffix) if name in others else name)
 
     return replace(project, stages=tuple(map(named, project.stages)))
 
 
 def _read_toml(file: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(text_files.read(file))
-    except (OSError, text_files.InvalidTextError, tomllib.TOMLDecodeError, RecursionError) as error:
-        hint = "; put all fields of a table under a single header" if str(error).startswith("Cannot declare") else ""
+        return text_files.parse_toml(text_files.read(file))
+    except (OSError, text_files.InvalidTextError) as error:
+        hint = "; put all fields of a table under a single header" if "cannot declare" in str(error) else ""
+        if "backslash" in str(error):
+            hint = ", or the string must be enclosed in single quotes ('), which is easier for a regular expression"
         raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
 
-def _convert(table: Mapping[str, Any], kind: type[T], name: str) -> T:
-    """Convert the TOML table `name` to `kind`. Raises ValueError."""
-    try:
-        return msgspec.convert(table, kind)
-    except msgspec.ValidationError as error:
-        raise ValueError(describe_error(error, kind, root=name)) from error
+def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, builtin: str) -> Template:
+    """Build a stage's job template from its command, or from the built-in template `builtin`. Raises ValueError."""
+    if builtin:
+        base = msgspec.to_builtins(builtin_template(builtin), str_keys=True)
+    else:
+        try:
+            argv = shell_commands.stage_argv(fields.run, shell=fields.shell)
+        except ValueError as error:
+            raise ValueError(f"[{name}] has an invalid `run`: {error}") from error
+        base = {"cwd": "{tree}", "env": {}, "defaults": {}, **REQUIRED_OUTPUTS.get(name, {}), "argv": argv}
+    merged = {"env": base["env"] | as_text(fields.env), "defaults": base["defaults"] | as_text(fields.defaults)}
+    template = convert_table(base | {key: table[key] for key in TEMPLATE_KEYS if key in table} | merged, Template, name)
+    if conflict := describe_field_conflict(template):
+        raise ValueError(f"[{name}]: {conflict}")
+    for rule in template.outputs:
+        if placeholder := re.search(r"\{\w+\}", rule.glob):
+            raise ValueError(
+                f"[{name}] has the output pattern {rule.glob!r}, but patterns are relative to {{out}} and cannot "
+                f"contain a placeholder such as {placeholder[0]}; write a pattern such as '*.jsonl'"
+            )
+    return template
 
 
 def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
     """Build a stage from its table in `ringrift.toml`. Raises ValueError or BadProject."""
-    fields = (
-        *_StageFields.__struct_fields__,
-        *(entry for entry in Template.__struct_fields__ if entry not in ("argv", "tree")),
-    )
-    if unknown_name := next((field for field in table if field not in fields), ""):
-        raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names_hint(unknown_name, fields)}")
-    stage_fields = _convert(table, _StageFields, name)
+    if unknown_name := next((key for key in table if key not in STAGE_KEYS), ""):
+        raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names_hint(unknown_name, STAGE_KEYS)}")
+    stage_fields = convert_table(table, StageFields, name)
     if bool(stage_fields.run) == bool(stage_fields.template):
-        choices = known_names_hint(name, (*STAGES, "loop", "loop_on_cpu"))
+        choices = known_names_hint(name, (*STAGES, "build", "loop", "loop_on_cpu"))
         hint = "" if name in STAGES else f". This section is read as a preprocessing stage{choices}"
         raise ValueError(f"[{name}] must set exactly one of `run` (a command) and `template` (a built-in one){hint}")
-    template_fields = {k: v for k, v in table.items() if k not in _StageFields.__struct_fields__}
-    if stage_fields.template:
-        setting = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
-        base = msgspec.to_builtins(builtin_template(setting))
-        # Merge `env` and `defaults` with the template's values instead of replacing them.
-        added = {
-            name: {**base[name], **template_fields[name]}
-            for name in ("env", "defaults")
-            if isinstance(template_fields.get(name), dict)
-        }
-        program = _decode_template(setting, {**base, **template_fields, **added})
-    else:
-        try:
-            words = shlex.split(stage_fields.run)
-        except ValueError as error:
-            raise ValueError(f"[{name}] has an invalid command line in `run`: {error}") from error
-        argv = ["{python}" if n == 0 and word in ("python", "python3") else word for n, word in enumerate(words)]
-        setting = f"{checkout.name.lower()}-{name}"
-        program = _decode_template(
-            setting, {"cwd": "{tree}", **REQUIRED_OUTPUTS.get(name, {}), **template_fields, "argv": argv}
-        )
+    if not re.fullmatch(NAME, name) or len(name) > MAX_KEY - 2:
+        raise ValueError(f"[{name}] is not a valid stage name; use at most {MAX_KEY - 2} letters, digits, - and _")
+    for key, needed in (("shell", "run"), ("template_on_cpu", "template")):
+        if table.get(key) and needed not in table:
+            raise ValueError(f"[{name}] sets `{key}`, which applies only to a stage with `{needed}`")
+    builtin = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
+    program = _build_template(name, table, stage_fields, builtin)
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
     used_params = templates.used_parameter_names(program)
     for unknown_name in [
@@ -380,14 +331,9 @@ def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: st
                 f"[{name}] sets the parameter `{unknown_name}`, which its command does not use; "
                 f"did you mean {suggestions[0]}?"
             )
-    texts = [{k: str(v) for k, v in entry.items()} for entry in (params, stage_fields.trial)]
     program = template_for_checkout(program, checkout, python)
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
-    return ProjectStage(name, setting, program, *texts)
-
-
-def _decode_template(name: str, value: object) -> Template:
-    decoded = decode_setting(f"template/{name}", msgspec.json.encode(value).decode())
-    assert isinstance(decoded, Template)  # Guaranteed by the "template/" prefix.
-    return decoded
+    return ProjectStage(
+        name, builtin or _template_name(checkout, name), program, as_text(params), as_text(stage_fields.trial)
+    )

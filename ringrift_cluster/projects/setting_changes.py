@@ -10,7 +10,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
-from ringrift_cluster.projects.manifest import checkout_hash
+from ringrift_cluster.projects.manifest import checkout_hash, name_from_directory
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage, Step
@@ -45,7 +45,7 @@ def project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
     registered = distributed_projects(settings)
     existing_name = next((name for name, versions in registered.items() if versions.checkout == str(checkout)), "")
-    name = checkout.name.lower()[:MAX_PROJECT_NAME_LENGTH]
+    name = name_from_directory(checkout)[:MAX_PROJECT_NAME_LENGTH]
     return existing_name or (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
 
 

@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.projects import code_versions, manifest
-from ringrift_cluster.projects.manifest import BadProject, BuildCommands
+from ringrift_cluster.projects.manifest import BadProject
+from ringrift_cluster.projects.manifest_tables import BuildCommands
+from ringrift_cluster.projects.shell_commands import built_interpreter_path
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
@@ -110,7 +112,7 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
     ],
 )
 def test_the_python_of_an_environment_that_the_build_makes_is_found(run, python) -> None:
-    assert BuildCommands(run).built_interpreter_path() == python
+    assert built_interpreter_path(BuildCommands(run)) == python
 
 
 def test_a_version_names_its_commit_and_whether_files_differ_from_it(checkout: Path, tmp_path: Path) -> None:

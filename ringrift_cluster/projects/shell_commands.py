@@ -1,0 +1,197 @@
+"""Converts the `run` keys of `ringrift.toml` into the commands that nodes run.
+
+The conversion happens on adoption and yields an ordinary argument list or `/bin/sh` command. Nodes of every release
+therefore run it in the same way, and projects that are already adopted are not affected.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import PurePosixPath
+
+from ringrift_cluster.projects.manifest_tables import BuildCommands
+
+_PYTHON = re.compile(r"python3?")
+#: One unit of a command line: an escaped character, a literal brace, a shell variable, a placeholder or a character.
+_UNIT = re.compile(r"\\[^{}]|\{\{|\}\}|\$\{[^{}]*\}|\{[A-Za-z0-9][A-Za-z0-9._:@/+-]*\}|.", re.DOTALL)
+_ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*=")
+_SHELL_BUILTINS = ("cd", "source", ".", "export", "set", "exec", "ulimit", "umask", "for", "if", "while")
+_WORD_SEPARATORS = frozenset(" \t\n;&|<>()")
+#: With this trap, the shell waits for the running program to save its work when the job is stopped.
+_BASH_PRELUDE = "set -eo pipefail; trap 'exit 143' TERM"
+
+_COMMAND_START = r"(?:^|[;&|(]|\b(?:then|do|else) )[ \t]*"
+_CHANGES_SHELL = re.compile(rf"{_COMMAND_START}(?:(?:\.|source|export|unset) |\w+=\S*[ \t]*$)", re.MULTILINE)
+#: Matches a command that creates a virtual environment, and captures its arguments.
+_CREATES_ENVIRONMENT = re.compile(
+    rf"(?:-m +(?:venv|virtualenv)|{_COMMAND_START}(?:\S*/|uvx +|pipx +run +)?virtualenv|\buv +venv)(?!\S)([^;&|<>\n]*)"
+    r"|\buv +sync\b",
+    re.MULTILINE,
+)
+#: The options of venv, virtualenv and `uv venv` that are followed by a value.
+_OPTIONS_WITH_VALUE = frozenset(
+    "-p -i --python --prompt --seeder --creator --activators --app-data --discovery --extra-search-dir --pip "  # noqa: SIM905
+    "--setuptools --wheel --try-first-with --index --index-url --default-index --extra-index-url --link-mode "
+    "--cache-dir --python-preference --config-file --color --exclude-newer".split()
+)
+
+
+def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
+    """Return the argument list of a stage's `run`. Raises ValueError."""
+    if shell:
+        if not isinstance(run, str):
+            raise ValueError("with `shell = true`, it must be a string and not a list")
+        return _bash_argv(run)
+    if isinstance(run, str):
+        words = _split_command_line(run.strip())
+    elif operator := next((word for word in run if word in ("&&", "||", "|", ">", ">>", "<", "2>&1")), ""):
+        raise ValueError(f"`{operator}` is shell syntax; write the command as a string and add `shell = true`")
+    elif len(run) > 1 and " " in run[0].strip() and "/" not in run[0].split()[0]:
+        raise ValueError(
+            "a list contains the arguments of one command; to run several commands, write them as lines of a string "
+            "and add `shell = true`"
+        )
+    else:
+        words = list(run)
+    if not words:
+        raise ValueError("it contains no command")
+    return ["{python}" if _PYTHON.fullmatch(words[0]) else words[0], *words[1:]]
+
+
+def _scan(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each unit of a command line with the quote that encloses it, or with `#` if it is in a comment."""
+    quote, previous, position = "", " ", 0
+    while match := _UNIT.match(text, position):
+        unit = match[0]
+        if quote in ("'", "#") and unit[0] in "\\$":
+            unit = unit[0]
+        position += len(unit)
+        if quote and unit == ("\n" if quote == "#" else quote):
+            yield unit, "" if quote == "#" else quote
+            quote = ""
+        else:
+            if not quote and (unit in ("'", '"') or (unit == "#" and previous in _WORD_SEPARATORS)):
+                quote = unit
+            yield unit, quote
+        previous = unit
+    if quote in ("'", '"'):
+        raise ValueError(f"a quotation has no closing {quote}")
+
+
+def _split_command_line(text: str) -> list[str]:
+    """Split a command line into arguments. Raises ValueError if it contains syntax that only a shell interprets."""
+    units = [(unit, quote) for unit, quote in _scan(text) if unit != "\\\n"]
+    # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
+    unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
+    expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
+    words = shlex.split("".join(unit for unit, _ in units))
+    runs_shell = bool(words) and PurePosixPath(words[0]).name in ("sh", "bash", "dash", "zsh")
+    syntax = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted) or re.search(
+        r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded
+    )
+    if syntax:
+        raise _needs_shell(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
+    if any(quote == "#" for _, quote in units):
+        raise _needs_shell("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
+    if words and (_ASSIGNMENT.match(words[0]) or words[0] in _SHELL_BUILTINS):
+        raise _needs_shell(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
+    if second_command := re.search(rf"\n\s*(python[0-9.]*|{re.escape(unquoted.split()[0])})\s", unquoted + " "):
+        raise _needs_shell(f"the second command (`{second_command[1]}`)", ", or end the previous line with \\")
+    return words
+
+
+def _needs_shell(syntax: str, alternative: str) -> ValueError:
+    return ValueError(f"{syntax} needs a shell, but the command runs without one; add `shell = true`{alternative}")
+
+
+def _bash_argv(script: str) -> list[str]:
+    """Return the command that runs a script. Placeholders become arguments, so the shell never parses their values."""
+    if re.search(r"<<-?\s*['\"\\]", script) and re.search(r"(?<![${])\{\w[^{}\s]*\}", script.partition("<<")[2]):
+        raise ValueError("placeholders cannot follow a quoted here-document; move the text to a file")
+    variables: dict[str, str] = {}
+    repeated: set[str] = set()
+    parts = []
+    for word in _shell_words(script.strip()):
+        if any(unit.startswith("{each:") and quote != "#" for unit, quote in word):
+            repeated.update(shlex.split("".join(unit for unit, _ in word)))
+            parts.append('"$@"')
+            continue
+        for unit, quote in word:
+            if unit[0] == "{" and unit[-1] == "}" and quote != "#":
+                name = variables.setdefault(unit, f"_{len(variables) + 1}_{re.sub(r'[^A-Za-z0-9]', '_', unit[1:-1])}")
+                reference = f"${{{{{name}}}}}"
+                parts.append({"": f'"{reference}"', '"': reference, "'": f"'\"{reference}\"'"}[quote])
+            else:
+                parts.append(unit if unit in ("{{", "}}") else unit.replace("{", "{{").replace("}", "}}"))
+    if len(repeated) > 1:
+        raise ValueError(
+            f"a script can repeat only one argument, but it has {' and '.join(sorted(repeated))}; "
+            "use {inputs:PREFIX} for the others"
+        )
+    assignments = "".join(f"; {name}=$1; shift" for name in variables.values())
+    # `python` means the project's interpreter, as it does without a shell.
+    prelude = f'{_BASH_PRELUDE}; PATH="$(dirname "$1"):$PATH"; shift{assignments}'
+    return ["bash", "-c", f"{prelude}\n{''.join(parts)}", "bash", "{python}", *variables, *repeated]
+
+
+def _shell_words(script: str) -> Iterator[list[tuple[str, str]]]:
+    """Yield the units of each word of a script, and each separator as a word of its own."""
+    word: list[tuple[str, str]] = []
+    for unit, quote in _scan(script):
+        if not quote and (unit in _WORD_SEPARATORS or unit == "\\\n"):
+            yield word
+            yield [(unit, quote)]
+            word = []
+        else:
+            word.append((unit, quote))
+    yield word
+
+
+def _listed_commands(build: BuildCommands) -> tuple[str, ...]:
+    return (build.run,) if isinstance(build.run, str) else build.run
+
+
+def build_commands(build: BuildCommands) -> tuple[str, ...]:
+    """Return the commands of [build], each of which a node runs in a new `/bin/sh`. Raises ValueError."""
+    commands = [command.strip() for command in _listed_commands(build)]
+    if lone_cd := next((command for command in commands[:-1] if re.fullmatch(r"cd +[^;&|\n]+", command)), ""):
+        raise ValueError(
+            f"`{lone_cd}` in [build] has no effect, because each command of a list starts in the project directory; "
+            f"write `{lone_cd} && ...`"
+        )
+    if any(_CHANGES_SHELL.search(command) for command in commands[:-1]):
+        # `set -e` alone would ignore a failure on the left of `&&`.
+        separator = '\n(exit $?)\ncd "$_project"\n'
+        commands = [f"_project=$PWD\n{separator.join(commands)}"]
+    # `source` is Bash's name for `.`, and /bin/sh is often another shell.
+    commands = [
+        re.sub(rf"({_COMMAND_START})source ", r"\1. ", command, flags=re.MULTILINE) for command in commands if command
+    ]
+    return tuple(f"set -e\n{command}" if re.search(r"[\n;]", command) else command for command in commands)
+
+
+def built_interpreter_path(build: BuildCommands) -> str:
+    """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
+    script = "\n".join(_listed_commands(build)).replace("\\\n", " ")
+    script = re.sub(r"(?m)(?:^|(?<=\s))#.*$", "", script)
+    environments = [_environment_argument(match[1] or "") for match in _CREATES_ENVIRONMENT.finditer(script)]
+    python = PurePosixPath(build.python or (f"{environments[-1]}/bin/python" if environments else ""))
+    if python.is_absolute() or ".." in python.parts:
+        raise ValueError(f"invalid `python` in [build]: {python}; expected a relative path inside the project")
+    return str(python) if python.parts else ""
+
+
+def _environment_argument(arguments: str) -> str:
+    """Return the directory among the arguments of a command that creates a virtual environment."""
+    try:
+        words = iter(shlex.split(arguments))
+    except ValueError:  # The command is itself inside a quotation.
+        words = iter(re.sub("['\"]", "", arguments).split())
+    for word in words:
+        if word in _OPTIONS_WITH_VALUE:
+            next(words, "")
+        elif not word.startswith("-") and not word.isdecimal():
+            return word.rstrip(")")
+    return ".venv"
