@@ -34,6 +34,7 @@ from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import SummaryValues
 from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
+from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.work import Work
 from statemachine.settings.templates import OutputRule, Template
 
@@ -152,13 +153,15 @@ def _add_files_to_result(
     folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, completed: bool
 ) -> ResultFile:
     counts: Counter[str] = Counter()
+    record_counts: Counter[str] = Counter()
     outputs = list(result.outputs)
     seen_games: set[bytes] = set()
     for rule, files in match_files(folder, rules if completed else tuple(rule for rule in rules if rule.partial)):
         rule_outputs = _collect_rule_outputs(folder, rule, files, completed, seen_games)
+        rule_counts = record_counts if rule.kind == RECORDS else counts
         total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
         for output in rule_outputs:
-            counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
+            rule_counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
         if completed and not rule.optional and not rule_outputs:
             raise NoUsableResult(f"the program produced no file matching {rule.glob!r}, which the template requires")
         if completed and not rule.optional and rule.unit and not total:
@@ -166,7 +169,7 @@ def _add_files_to_result(
                 f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
             )
         if total:
-            counts[rule.unit] += total
+            rule_counts[rule.unit] += total
         # Files with a count of zero are not published.
         outputs += [output for output in rule_outputs if not rule.unit or rule.unit in output.counts]
     if len(outputs) > MAX_OUTPUTS:
@@ -175,8 +178,10 @@ def _add_files_to_result(
             f"too many output files: at least {len(outputs)}, but the limit is {MAX_OUTPUTS}; {remedy}"
         )
     moves_metric = {duplicates.MOVES: hashlib.sha256(b"".join(sorted(seen_games))).hexdigest()} if seen_games else {}
+    # Records describe the same games as the other outputs, so they supply only the counts that those lack.
+    all_counts = {**result.counts, **record_counts, **counts}
     return msgspec.structs.replace(
-        result, counts=result.counts | counts, metrics=result.metrics | moves_metric, outputs=tuple(outputs)
+        result, counts=all_counts, metrics=result.metrics | moves_metric, outputs=tuple(outputs)
     )
 
 

@@ -12,7 +12,7 @@ from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.models import registry as model_registry
-from statemachine.schema.artifacts import HEURISTIC
+from statemachine.schema.artifacts import HEURISTIC, RECORDS
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import Training
 from statemachine.state import State
@@ -52,7 +52,8 @@ def expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing uses it. No rule covers user uploads (except
-    games, models and code), the outputs of user-submitted work items, or the checkpoints of unfinished work items.
+    games, models and code), the outputs of user-submitted work items (except games and records), or the checkpoints of
+    unfinished work items.
     """
     listed = {version.digest for project in state.projects().values() for version in project.versions}
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
@@ -157,6 +158,9 @@ def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Exp
     newest_jobs: dict[str, str] = {}
     for _, digest in reversed(state.index.artifacts[kind, key]):
         job = artifacts[digest].job
+        if kind == RECORDS and job and job not in jobs and digest not in state.models:
+            yield digest, "the work item that produced these records has been deleted"
+            continue
         if (match := match_job(job)) is None or digest in state.models:
             continue
         if checkpoints.is_deletable_checkpoint(state, artifacts[digest]):

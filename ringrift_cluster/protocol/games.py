@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -14,6 +14,13 @@ from statemachine.types import Short
 
 class GamesFilter(Cursor, frozen=True, kw_only=True):
     config: Annotated[str, Meta(min_length=1, max_length=64, description="The game config.")]
+    kind: Annotated[
+        Literal["games", "records"] | None,
+        Meta(
+            description="List only training data (`games`) or only `records`. Default: both, or only the records if "
+            "self-play writes them."
+        ),
+    ] = None
 
 
 class GamesFile(Struct, frozen=True):
@@ -25,6 +32,8 @@ class GamesFile(Struct, frozen=True):
     created_at_ms: int
     model: str = ""
     name: str = ""
+    #: `games` for training data, or `records` for files that are never trained on.
+    kind: str = "games"
 
 
 class GamesFiles(Struct, frozen=True):

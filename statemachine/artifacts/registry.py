@@ -23,7 +23,7 @@ from statemachine.errors import Code, Refused
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
 from statemachine.query_results import File, Manifest, Share
-from statemachine.schema.artifacts import STORE, Artifact
+from statemachine.schema.artifacts import RECORDS, STORE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import Work
@@ -34,7 +34,7 @@ from statemachine.work import checkpoints, project_versions
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     """Register an output of a completed job, with the job's node as its holder."""
-    model = work.spec.model
+    model, kind = work.spec.model, _artifact_kind(txn, output, work)
     existing = txn.artifacts.get(output.digest)
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
@@ -47,7 +47,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
             Artifact(
                 digest=output.digest,
                 size_bytes=output.size_bytes,
-                kind=output.kind,
+                kind=kind,
                 config=work.spec.config,
                 seq=txn.next_seq(),
                 created_at_ms=txn.now_ms,
@@ -67,6 +67,13 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
             txn, output.digest, spec.config, work=spec.work, initial=initial, parent=model
         )
         lineage.record_lineage(txn, output.digest, work, job)
+
+
+def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
+    """Return the kind under which an output is stored. Evaluation games are records, which are never trained on."""
+    if txn.cluster.feature_level >= 4 and output.kind == "games" and work.spec.work_type == "evaluation":
+        return RECORDS
+    return output.kind
 
 
 def register_external_file(txn: Txn, cmd: RegisterArtifact) -> bool:

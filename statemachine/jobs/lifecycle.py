@@ -34,6 +34,7 @@ from statemachine.experiments import searches
 from statemachine.indexes import deadlines
 from statemachine.indexes.matches import AUDIT, AUDIT_OF
 from statemachine.jobs import hung_jobs, quarantine, retries
+from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.matches import Match
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -320,7 +321,9 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
     """Count the games in output files that the config already had, for example because a program ignores its seed."""
     if txn.cluster.feature_level < DEDUPLICATE_GAMES_LEVEL:
         return 0
-    files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in cmd.outputs)
+    # Records describe the same games as the job's training data.
+    outputs = (output for output in cmd.outputs if output.kind != RECORDS or txn.cluster.feature_level < 4)
+    files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in outputs)
     # An external worker uploads its files before reporting them, so those artifacts have no job ID.
     new_file_jobs = {"", cmd.job}
     return sum(games for file, games in files if file.config == config and file.job not in new_file_jobs)

@@ -11,6 +11,9 @@ from statemachine.feature_levels import SinceLevel
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
 HEURISTIC = "heuristic"
 
+#: The artifact kind of game records, such as PGN or SGF files. They are viewed and downloaded, but never trained on.
+RECORDS = "records"
+
 #: The prefix of holder names that denote object stores. Nodes that have the store's name as a label can access it.
 STORE = "store:"
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Iterator
+from heapq import merge
 from itertools import dropwhile, islice
 from urllib.parse import urlencode
 
@@ -26,6 +28,7 @@ from ringrift_cluster.protocol.games import GameQuery, GamesFile, GamesFiles, Ga
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.errors import Code
+from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.models import Model
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -41,7 +44,10 @@ MAX_NODES_TRIED = 3
 @router.get("/games", dependencies=[READ])
 def listing(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
     """List a config's stored game files, newest first."""
-    newest_first = reversed(state.index.artifacts.get(("games", query.config), ()))
+    kinds = (query.kind,) if query.kind else _viewable_kinds(state, query.config)
+    newest_first: Iterator[tuple[int, str]] = merge(
+        *(reversed(state.index.artifacts.get((kind, query.config), ())) for kind in kinds), reverse=True
+    )
     if query.after:
         if (last := state.artifacts.get(query.after)) is None:
             raise Problem(Code.EXPIRED, f"the cursor's file {query.after!r} is no longer stored; restart the listing")
@@ -56,10 +62,19 @@ def listing(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
             artifact.created_at_ms,
             names.get(artifact.parent, ""),
             artifact.name,
+            artifact.kind,
         )
         for artifact in artifacts
     ]
     return GamesFiles(files, artifacts[-1].digest if len(artifacts) == query.limit else "")
+
+
+def _viewable_kinds(state: State, key: str) -> tuple[str, ...]:
+    """Return the artifact kinds that contain each of a config's games once."""
+    config = state.config(key)
+    template = state.template(config.selfplay.stage.template) if config is not None else None
+    has_records = template is not None and any(rule.kind == RECORDS for rule in template.outputs)
+    return (RECORDS,) if has_records else ("games", RECORDS)
 
 
 @router.get("/games/{digest}", dependencies=[READ], responses=refuses("unreachable", "saturated", "busy", "not_shown"))
@@ -178,7 +193,7 @@ def _is_schedulable(peer: Peer) -> bool:
 def _nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
     """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
     artifact = state.artifacts.get(digest)
-    if artifact is None or artifact.kind != "games":
+    if artifact is None or artifact.kind not in ("games", RECORDS):
         raise Problem(
             Code.NOT_FOUND, f"game file {digest} is unknown or was deleted; GET /games lists the stored files"
         )

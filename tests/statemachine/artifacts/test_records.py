@@ -1,0 +1,68 @@
+"""Game records are stored for viewing, and never enter the training window."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.api.routes.games import listing
+from ringrift_cluster.controllers.garbage_collection import expired_artifacts
+from ringrift_cluster.protocol.games import GamesFilter
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.settings.templates import OutputRule
+from statemachine.work.window import select_training_window
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    digest_of,
+    game_config,
+    games_file,
+    given,
+    item,
+    node,
+    pairs,
+    ran,
+    template,
+)
+
+SGF = replace(games_file("sgf", 10), kind="records")
+
+
+def with_games(level: int = 4) -> Cluster:
+    """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
+    cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
+    cluster.do(*ran(item("play"), games=10, outputs=(games_file("rows", 10), SGF)))
+    cluster.do(*ran(item("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),)))
+    return cluster
+
+
+@pytest.mark.parametrize(("level", "expected"), [(3, ["rows.npz", "match.npz"]), (4, ["rows.npz"])])
+def test_evaluation_games_stay_out_of_the_window_from_level_4(level: int, expected: list[str]) -> None:
+    assert [file.name for file in select_training_window(with_games(level).state, CONFIG, 100)] == expected
+
+
+def test_repeated_records_do_not_reduce_the_game_total() -> None:
+    cluster = with_games()
+    cluster.do(*ran(item("again"), games=10, outputs=(games_file("more", 10), SGF)))
+    assert cluster.state.totals[CONFIG].games == 20
+
+
+def test_the_listing_shows_each_game_once() -> None:
+    cluster = with_games()
+
+    def names(**query: str) -> list[str]:
+        return [file.name for file in listing(cluster.state, GamesFilter(config=CONFIG, **query)).files]  # type: ignore[arg-type]
+
+    assert names() == ["match.npz", "sgf.npz", "rows.npz"]
+    assert names(after=SGF.digest) == names(kind="games") == ["rows.npz"]
+    cluster.do(template(outputs=(OutputRule("*.sgf", "records"),)))
+    assert names() == names(kind="records") == ["match.npz", "sgf.npz"]
+
+
+def test_records_expire_with_their_work_item_but_uploads_do_not() -> None:
+    cluster = with_games()
+    cluster.do(RegisterArtifact(digest_of("upload"), 1, "records", CONFIG, "a"))
+    assert not list(expired_artifacts(cluster.state))
+    cluster.after(cluster.state.retention.work_ms + 1)
+    assert {digest for digest, _ in expired_artifacts(cluster.state)} == {SGF.digest, digest_of("match")}
