@@ -22,17 +22,7 @@ class Why(Struct, frozen=True):
 
 
 class Alarm(Struct, frozen=True):
-    """An alert about a condition that needs an operator's attention.
-
-    `kind` is `stalled` or `starved` (with the work type), `dead_letters`, `unserved_champion`, `no_template`,
-    `no_program` (templates that no node can run), `idle_gpus` (GPUs that are assigned to jobs but idle), `not_ready`
-    (reachable nodes that do not accept jobs), `failed_tests` (candidate models without a gating decision),
-    `rolled_back` (configs whose new champion lost to its predecessor), `failing_selfplay` (configs whose self-play
-    keeps failing), `worse_than_guessing` (configs whose models are worse than a constant prediction), `not_learning`
-    (configs that do not improve, with the reasons for the first config), `unknown_machines`, `machines_not_ended`,
-    `machines_without_node` (all three about rented machines), `last_copies` (leaving nodes whose files could not be
-    copied) or `under_replicated_models`.
-    """
+    """An alert about a condition that needs an operator's attention. The manual lists the kinds."""
 
     kind: str
     work_type: str

@@ -172,11 +172,17 @@ class MachineLoad(Value, frozen=True):
 class Needs(Value, frozen=True):
     """The resources that a job requires on a node while it runs."""
 
+    #: Number of CPU slots.
     cpu_slots: Annotated[int, Meta(ge=0, le=1024)] = 1
+    #: Number of GPUs.
     gpus: Annotated[int, Meta(ge=0, le=16)] = 0
+    #: GPU memory to reserve on each GPU. Jobs can share a GPU while their reservations fit.
     vram_bytes: Natural = 0
+    #: Main memory to reserve.
     ram_bytes: Natural = 0
+    #: Free disk space that the job needs.
     disk_bytes: Natural = 0
+    #: Labels that the node must have.
     labels: Annotated[tuple[Short, ...], Meta(max_length=8)] = ()
     #: The nodes that may run the job. If empty, any node may run it.
     peers: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()

@@ -234,12 +234,15 @@ class Settings(BaseSettings):
     )
     #: Webhook that receives JSON when alerts fire and resolve. It is a secret because chat webhook URLs contain a key.
     alert_url: SecretStr | None = None
+    #: The cluster's root token. Setting it enables authentication.
     auth_token: SecretStr | None = None
     auth_token_file: AbsolutePath | None = Field(None, description="File that contains the cluster's root token.")
+    #: A join token, which a follower exchanges once for its own token.
     join_token: SecretStr | None = None
     join_token_file: AbsolutePath | None = Field(
         None, description="File that contains a join token, which a follower exchanges once for its own token."
     )
+    #: The secret with which the voters authenticate each other.
     cluster_secret: SecretStr | None = None
     cluster_secret_file: AbsolutePath | None = Field(None, description="File that contains the voters' shared secret.")
     tls_cert: AbsolutePath | None = Field(None, description="This node's certificate (PEM); see `ringrift-node certs`.")

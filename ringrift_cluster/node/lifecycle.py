@@ -24,10 +24,11 @@ from ringrift_cluster.replication.follower_replica import FollowerReplica
 
 log = logging.getLogger("ringrift.node")
 
+#: The node cannot start: a setting is invalid, or its port or data directory is in use.
 EXIT_SETUP = 2
-#: Exit code when the replica has halted (corrupt file, divergence or disk failure). A restart alone does not fix it.
+#: The replica has halted (corrupt file, divergence or disk failure). A restart alone does not fix it.
 EXIT_HALTED = 70
-#: Exit code that requests a restart: the voters now belong to another cluster, or a hung disk prevented a self-restart.
+#: The node requests a restart: the voters now belong to another cluster, or a hung disk prevented a self-restart.
 EXIT_RESTART = 75
 
 #: Interval between checks of each shutdown condition.

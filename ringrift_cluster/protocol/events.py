@@ -1,4 +1,4 @@
-"""Event kinds, and queries that filter events by kind, work type, game config and key."""
+"""Queries that filter events by kind, work type, game config and key."""
 
 from __future__ import annotations
 
@@ -9,23 +9,8 @@ from msgspec import Meta, Struct
 
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.compat import names
+from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine.schema.cluster import Event
-
-#: All event kinds.
-KINDS = (
-    "PeerJoined", "PeerLeft", "PeerSuspected", "PeerRecovered", "PeerDied", "PeerDrained", "PeerUndrained", "PeerHeld",
-    "PeerUnheld", "PeerRemoved", "GpuDrained", "GpuUndrained", "LeaderElected", "VoterAdded", "VoterRemoved",
-    "ClusterPaused", "ClusterResumed", "ClusterBegunAnew", "FeatureLevelRaised", "SettingChanged", "SettingRemoved",
-    "TokenCreated", "TokenEnded", "SyncRequested", "OperatorActed", "WorkQueued", "WorkStarted", "WorkClaimed",
-    "WorkReturned", "WorkCompleted", "WorkFailed", "WorkRetried", "WorkCancelled", "WorkExpired", "JobRestarting",
-    "JobStopping", "JobReleased", "JobFailed", "JobLost", "CheckpointSaved", "ModelTrained", "ModelPromoted",
-    "PromotionRolledBack", "ModelKept", "ModelReleased", "CandidateRejected", "CandidateNotTested", "GauntletStarted",
-    "GauntletResumed", "GauntletConcluded", "MatchVoided", "NodeMatchesVoided", "PlanStarted", "MatchForfeited",
-    "PlanEnded", "SearchStarted", "SearchGenerationBegun", "SearchEnded", "BranchStarted", "BranchEnded",
-    "BranchTakenOver", "BranchTakenBack", "BranchRestarted", "PopulationStarted", "PopulationRoundEnded",
-    "ArtifactRegistered", "ArtifactDoubted", "ArtifactForgotten", "EventsLost",
-    "CheckpointLost", "CheckpointNotSaved",
-)  # fmt: skip
 
 
 class EventQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -40,14 +40,17 @@ Span = Annotated[int, Meta(ge=1, le=10**12)]
 class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     """Timeouts and intervals, in milliseconds on the cluster clock."""
 
+    #: Interval at which each node sends a heartbeat. A heartbeat renews the leases of the node's jobs.
     heartbeat_ms: Span = 15_000
+    #: A node without a heartbeat for this long is suspect and gets no new jobs.
     suspect_after_ms: Span = 45_000
+    #: A node without a heartbeat for this long is declared dead.
     dead_after_ms: Span = 180_000
     #: Lease duration by work type. `default` applies to unlisted types.
     lease_ms: dict[Short, Span] = field(default_factory=lambda: {"default": 300_000, "training": 900_000})
     #: A work item is requeued if its job has not started within this time.
     start_within_ms: Span = 300_000
-    #: Maximum run time of a job, by work type.
+    #: Time limit of a job, by work type. A job that runs longer is stopped and fails with `timeout`.
     timeout_ms: dict[Short, Span] = field(
         default_factory=lambda: {
             "default": 5_400_000,
@@ -58,6 +61,7 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     )
     #: The first retry delay. It doubles with each attempt, up to `backoff_cap_ms`.
     backoff_ms: Span = 10_000
+    #: Maximum retry delay.
     backoff_cap_ms: Span = 600_000
     #: Maximum extra retry delay in percent, so that items that failed together are not retried together.
     backoff_jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 0
@@ -86,15 +90,21 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Limits(Struct, frozen=True, forbid_unknown_fields=True):
+    """Limits that protect the cluster from overload and from failing nodes."""
+
     #: Maximum number of pending items per (work type, config) pair.
     pending_per_class: Span = 1_000
     #: Maximum number of active jobs on one node, regardless of its slots.
     jobs_per_peer: Span = 512
     #: Maximum number of active jobs that share one GPU, regardless of its memory.
     jobs_per_gpu: Span = 16
+    #: Number of most recent events that are retained.
     events: Span = 10_000
+    #: Maximum number of nodes.
     peers: Span = 10_000
+    #: Maximum number of request IDs that are remembered to make retries idempotent.
     requests: Span = 1_000_000
+    #: Maximum number of API tokens, including revoked and expired tokens that are still retained.
     tokens: Span = 20_000
     #: Number of recent job failures after which a node is temporarily quarantined.
     failures_before_hold: Span = 10
@@ -105,8 +115,11 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Retention(Struct, frozen=True, forbid_unknown_fields=True):
+    """How long finished work, dead nodes, games and models are retained."""
+
     #: How long finished work items and their jobs are retained. Duplicate commands are recognized during this time.
     work_ms: Span = 7 * 86_400_000
+    #: How long a dead node remains in the list of nodes.
     dead_peer_ms: Span = 86_400_000
     #: How long revoked and expired tokens are retained. During this time, their use is rejected with the reason.
     token_ms: Span = 7 * 86_400_000
@@ -166,8 +179,11 @@ class Host(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The node that connects to this host.
     gateway: Id
+    #: The host name or IP address of the SSH server.
     address: Annotated[str, Meta(min_length=1, max_length=256)]
+    #: The user to log in as.
     user: Annotated[str, Meta(min_length=1, max_length=64)]
+    #: The port of the SSH server.
     port: Annotated[int, Meta(ge=1, le=65_535)] = 22
     #: The host's public key, as in "ssh-ed25519 AAAA...". If empty, the gateway's known_hosts file is used.
     host_key: Text = ""
@@ -186,6 +202,9 @@ class Host(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Controller(Struct, frozen=True, forbid_unknown_fields=True):
+    """Whether one of the leader's control loops runs."""
+
+    #: If false, the leader does not run the controller.
     enabled: bool = True
 
 
@@ -207,9 +226,11 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The address of the machine's SSH server. Empty if the machine is not accessed over SSH.
     address: Short = ""
+    #: The port of the SSH server.
     port: Annotated[int, Meta(ge=1, le=65_535)] = 22
     #: A fallback address, such as a VPN address, used if `address` does not respond.
     other_address: Short = ""
+    #: The user to log in as.
     user: Short = ""
     #: SSH jump hosts, in the format of `ssh -J`.
     jump: Annotated[Short | UnsetType, SinceLevel(3)] = UNSET
@@ -219,19 +240,27 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     key_file: Short = ""
     #: The public key that the SSH server must present. If empty, the operator's known_hosts file is used.
     host_key: Text = ""
+    #: The machine's purpose, as named in the imported hosts file.
     role: Short = ""
     #: `ready`, or the reason that the machine is not used, such as offline, retired or maintenance.
     status: Short = "ready"
     #: If false, no node is expected to run on the machine.
     takes_part: bool = True
+    #: Number of CPU cores.
     cpus: Natural = 0
+    #: Size of the main memory.
     memory_gb: Natural = 0
+    #: The GPU model.
     gpu: Short = ""
+    #: Size of the GPU memory.
     gpu_memory_gb: Natural = 0
-    #: The cloud provider, and the machine's ID at that provider.
+    #: The cloud provider.
     provider: Short = ""
+    #: The machine's ID at its provider.
     provider_id: Short = ""
+    #: The provider's region.
     region: Short = ""
+    #: A free-form comment.
     note: Text = ""
     #: The file that this entry was imported from. Importing the file again removes entries that it no longer lists.
     source: Short = ""
@@ -247,6 +276,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     The node count includes live nodes that accept jobs, and machines that are still starting.
     """
 
+    #: If true, the leader rents and terminates machines through the provider command.
     enabled: bool = False
     #: If true, the autoscaler reports its decisions without carrying them out.
     dry_run: bool = False
@@ -254,20 +284,25 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     provider: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     #: The provider's machine types that may be rented. If empty, all types are allowed.
     types: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()
+    #: The autoscaler rents machines until the cluster has this many nodes, within the budget.
     min_nodes: Count = 2
+    #: The autoscaler rents no machine while the cluster has this many nodes.
     max_nodes: Count = 50
     #: Maximum hourly cost of all rented machines combined. If 0, only free machines are launched.
     budget_cents: Natural = 0
-    #: Maximum cost in any 24 hours and in any 30 days. If null, only the hourly budget applies.
+    #: Maximum cost in any 24 hours. If null, there is no daily limit.
     day_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
+    #: Maximum cost in any 30 days. If null, there is no monthly limit.
     month_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
     #: Another machine is rented when the number of pending items per node exceeds this.
     pending_per_node: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
-    #: Maximum number of machines launched in one step, and the pause between steps.
+    #: Maximum number of machines launched in one step.
     up_at_once: Annotated[int, Meta(ge=1, le=100)] = 3
+    #: Minimum time between two launch steps.
     up_pause_ms: Span = 60_000
     #: A machine is terminated once it has been idle this long and has also missed `failed_checks` heartbeats in a row.
     idle_ms: Span = 3_600_000
+    #: Number of consecutive heartbeats that a silent machine must miss before it is terminated.
     failed_checks: Count = 5
     #: Minimum time between two terminations.
     down_pause_ms: Span = 300_000
@@ -296,6 +331,7 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
 class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
     """The autoscaler's records of rented machines, which outlive the machines' inventory entries."""
 
+    #: The rented machines, by name.
     machines: dict[Short, Rental] = {}
     #: The cost accrued in each hour of the cluster clock, up to each machine's `billed_ms`: the sum of the hourly
     #: prices multiplied by the milliseconds that the machines ran.

@@ -13,12 +13,17 @@ from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params,
 class Stage(Struct, frozen=True, forbid_unknown_fields=True):
     """The settings from which the work items of one pipeline stage are created."""
 
+    #: The name of the job template (setting template/NAME) that starts the stage's program.
     template: Id
+    #: Parameters of the stage's work items, such as hyperparameters. They override the template's defaults.
     params: Params = {}
     #: Resource requirements. Default: those of the template, or one CPU slot if the template has none.
     needs: Needs | None = None
+    #: Priority of the stage's work items. Items with a higher priority are scheduled first.
     priority: Priority = 50
+    #: Number of failed attempts after which a work item fails permanently.
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
+    #: Time limit of a job. If 0, `timing.timeout_ms` applies.
     timeout_ms: Natural = 0
 
 
@@ -27,7 +32,9 @@ ParamsByGames = dict[Annotated[int, Meta(ge=0)], Params]
 
 
 class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
+    #: The stage that plays games with the champion.
     stage: Stage
+    #: Number of games per self-play job, unless `job_ms` is set.
     games_per_job: Annotated[int, Meta(ge=1, le=10**7)] = 50
     #: The target number of pending and running self-play items.
     stock: Annotated[int, Meta(ge=0, le=1000)] = 2
@@ -44,14 +51,16 @@ class Step(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The work type of the stage's items.
     name: NamePart
+    #: The stage that runs the step's program.
     stage: Stage
 
 
 class Training(Struct, frozen=True, forbid_unknown_fields=True):
+    #: The stage that trains a candidate model.
     stage: Stage
     #: Number of new games required between two training runs.
     games_between: Annotated[int, Meta(ge=1, le=10**9)] = 1_000
-    #: Number of most recent games that a training job reads.
+    #: Number of most recent games that a training job reads: the size of the replay buffer.
     window_games: Annotated[int, Meta(ge=1, le=10**9)] = 5_000
     #: Training is not queued while this many candidate models await a gating decision.
     max_candidates: Annotated[int, Meta(ge=1, le=100)] = 1
@@ -66,16 +75,25 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
 class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     """Settings of the gating match: an SPRT on groups of games, with a minimum and a maximum number of games."""
 
+    #: The stage that plays games between two players.
     stage: Stage
+    #: The null hypothesis of the SPRT: the candidate is this much stronger than the champion, and is rejected.
     elo0: Elo = 0
+    #: The alternative hypothesis of the SPRT: the candidate is this much stronger, and is promoted.
     elo1: Elo = 70
+    #: Probability of promoting a candidate whose true gain is `elo0`.
     alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
+    #: Probability of rejecting a candidate whose true gain is `elo1`.
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
+    #: Minimum number of games before a gating match is decided.
     floor_games: Annotated[int, Meta(ge=2, le=10**6)] = 100
+    #: Maximum number of games in a gating match.
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
     #: Number of groups per evaluation item. A group is one opening played with all seat rotations.
     groups_per_job: Annotated[int, Meta(ge=1, le=10**5)] = 25
+    #: Fixed opponents that anchor the ratings.
     baselines: tuple[NamePart, ...] = ("random",)
+    #: Number of games that a new champion plays against each baseline.
     baseline_games: Count = 40
     #: How a model plays when it is rated. This value is part of the player's name.
     harness: NamePart = "policy-only"
@@ -91,13 +109,19 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The training pipeline of one game config: its stages and its scheduling weight."""
 
+    #: The stage that creates the first model.
     initial: Stage
+    #: How games are generated.
     selfplay: Selfplay
+    #: When and on which games a model is trained.
     training: Training
+    #: How a candidate model is tested against the champion.
     gate: Gate
+    #: If false, no work is queued for the config.
     enabled: bool = True
     #: Number of players per game. A group has 2 games for two players, and 2n games for n > 2 players.
     players: Annotated[int, Meta(ge=2, le=8)] = 2
+    #: The config's share of self-play, relative to the weights of the other configs.
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
     #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
     #: and the training job, reads the `data` file produced by the previous stage.

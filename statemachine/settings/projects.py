@@ -19,8 +19,9 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: The digest of the archive, which is stored as an artifact.
     digest: Digest
-    #: The Git commit, and whether the files matched that commit.
+    #: The Git commit, or empty if the project is not a Git checkout.
     commit: Short = ""
+    #: Whether the files matched that commit.
     clean: bool = True
     #: When the archive was created, according to the clock of the machine that created it.
     packed_at_ms: Natural = 0
@@ -44,6 +45,7 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
 class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):
     """The versions of one project, oldest first."""
 
+    #: The retained versions, oldest first.
     versions: Annotated[tuple[ProjectVersion, ...], Meta(min_length=1, max_length=100)]
     #: The digest of the version that new jobs run.
     selected: Digest

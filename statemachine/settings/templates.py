@@ -16,7 +16,9 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     `glob` is relative to out/. It may start with `tree/` or `home/` if the template uses those directories.
     """
 
+    #: The pattern of the files, relative to the job's output directory.
     glob: Annotated[str, Meta(min_length=1, max_length=256)]
+    #: The kind of the artifacts, such as `games` or `model`.
     kind: Id
     #: How to count: lines, rows:TABLE or rows:TABLE:COLUMN=VALUE (SQLite), npz:ARRAY (length of the first axis), or
     #: json:KEY (a number at any depth). If empty, nothing is counted.
@@ -50,6 +52,7 @@ class Restart(Struct, frozen=True, forbid_unknown_fields=True):
     )
     #: The delay before the first restart. It doubles with each restart, up to `cap_ms`.
     delay_ms: Annotated[int, Meta(ge=0, le=600_000)] = 10_000
+    #: Maximum delay before a restart.
     cap_ms: Annotated[int, Meta(ge=0, le=600_000)] = 120_000
     #: Maximum extra delay, in percent.
     jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 25
@@ -68,8 +71,11 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     none. `{NAME:.EXT}` is the path of an input with that file extension.
     """
 
+    #: The program and its arguments, with placeholders. They are not interpreted by a shell.
     argv: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=256)]
+    #: Additional environment variables of the program.
     env: Params = {}
+    #: The working directory of the program. Default: the job's directory.
     cwd: Text = ""
     #: Default values for parameters that an item does not set.
     defaults: Params = {}
@@ -85,6 +91,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     require_outputs: tuple[Short, ...] = ()
     #: Counts that must be greater than zero.
     require_counts: tuple[Short, ...] = ()
+    #: Rules for finding and counting output files.
     outputs: Annotated[tuple[OutputRule, ...], Meta(max_length=32)] = ()
     #: A regular expression for progress lines. Its named groups in the latest matching line are cumulative counts, and
     #: NAME_total is the target for NAME.
@@ -101,7 +108,9 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     transient: Text = ""
     #: Resource requirements for items that do not specify their own.
     needs: Needs | None = None
+    #: Time between SIGTERM and SIGKILL. If 0, `timing.grace_ms` applies.
     grace_ms: Natural = 0
+    #: The niceness of the program. A higher value gives it a lower CPU priority.
     nice: Annotated[int, Meta(ge=0, le=19)] = 0
     #: The restart policy. If None, every failure is reported to the cluster, which decides whether to retry.
     restart: Restart | None = None

@@ -29,6 +29,7 @@ from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
 from statemachine.alarms.learning import latest_training_metrics
@@ -208,10 +209,15 @@ def node_metrics(services: Services) -> Iterator[Metric]:
         {loop_name: loop_status.success_rate / 100 for loop_name, loop_status in loops.items()},
     )
     for name, value in services.process.counters().items():
-        if name.endswith("_total"):
-            yield counter(name.removesuffix("_total"), "Internal counter of this node", value)
-        else:
-            yield gauge(name, "Internal gauge of this node", value)
+        yield process_metric(name, value)
+
+
+def process_metric(name: str, value: float) -> Metric:
+    """Return a metric that a part of the node reports by name."""
+    help_text = PROCESS_METRICS.get(name, name)
+    if name.endswith("_total"):
+        return counter(name.removesuffix("_total"), help_text, value)
+    return gauge(name, help_text, value)
 
 
 def machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:

@@ -53,7 +53,7 @@ def _require_tunnel_server(call: RequestContext) -> TunnelServer:
 
 class Holder(Struct, frozen=True, forbid_unknown_fields=True):
     #: ID of the node that opens the channel.
-    node_id: Id
+    node_id: Annotated[Id, Meta(description="The ID of the follower that opens the tunnel.")]
 
 
 @router.get(

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import httpx
 import msgspec
 from fastapi import APIRouter
-from msgspec import Struct, structs
+from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
@@ -51,8 +51,7 @@ CATCH_UP_TIMEOUT_S = 20.0
 
 
 class WhomToAsk(Struct, frozen=True, forbid_unknown_fields=True):
-    #: Report only this node's view, without querying other nodes.
-    local: bool = False
+    local: Annotated[bool, Meta(description="Report only this node's view, without asking the other voters.")] = False
 
 
 @router.get("/raft/voters", dependencies=[READ])

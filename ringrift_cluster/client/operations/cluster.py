@@ -41,14 +41,17 @@ class Dump(Struct, frozen=True):
 class ClusterOperations(Resource):
     @operation
     def status(self, view: View = View()) -> Flow[Status]:
+        """Return the cluster's health, alerts and totals, as the responding node sees them."""
         return self.session.get("/status", Status, view)
 
     @operation
     def raft_state(self) -> Flow[ReplicaStatus]:
+        """Return the Raft role, term and log position of the responding node."""
         return self.session.get("/raft/state", ReplicaStatus)
 
     @operation
     def leader(self) -> Flow[Leader]:
+        """Return the current leader."""
         return self.session.get("/election/leader", Leader)
 
     @operation
@@ -65,6 +68,7 @@ class ClusterOperations(Resource):
 
     @operation
     def feature_level(self) -> Flow[FeatureLevel]:
+        """Return the cluster's feature level and the levels that its nodes support."""
         return self.session.get("/admin/feature-level", FeatureLevel)
 
     @operation
@@ -74,10 +78,12 @@ class ClusterOperations(Resource):
 
     @operation
     def settings(self) -> Flow[SettingList]:
+        """List the cluster settings."""
         return self.session.get("/settings", SettingList)
 
     @operation
     def setting(self, name: str, view: View = View()) -> Flow[SettingView]:
+        """Return one cluster setting with its version."""
         return self.session.get(path_of("settings", name), SettingView, view)
 
     @operation

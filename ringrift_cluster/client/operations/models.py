@@ -24,6 +24,7 @@ from ringrift_cluster.protocol.models import (
 class ModelOperations(Resource):
     @operation
     def models(self, query: ModelFilter = ModelFilter()) -> Flow[ModelList]:
+        """List the models that match a filter."""
         return self.session.get("/models", ModelList, query)
 
     @operation
@@ -61,6 +62,7 @@ class ModelOperations(Resource):
 
     @operation
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
+        """List the gating matches that match a filter."""
         return self.session.get("/gauntlet/results", GauntletList, query)
 
     @operation

@@ -39,10 +39,12 @@ MACHINES_IN_A_CALL = 500
 class NodeOperations(Resource):
     @operation
     def peers(self, query: PeerFilter = PeerFilter(limit=1000)) -> Flow[PeerList]:
+        """List the nodes."""
         return self.session.get("/peers", PeerList, query)
 
     @operation
     def peer(self, node_id: str, view: View = View()) -> Flow[PeerView]:
+        """Return one node."""
         return self.session.get(path_of("peers", node_id), PeerView, view)
 
     @operation
@@ -60,6 +62,7 @@ class NodeOperations(Resource):
 
     @operation
     def undrain(self, node_id: str) -> Flow[Outcome]:
+        """Resume scheduling jobs on a drained node."""
         return self.session.command("/admin/undrain", Undrain(node_id=node_id))
 
     @operation
@@ -88,6 +91,7 @@ class NodeOperations(Resource):
 
     @operation
     def undrain_gpu(self, node_id: str, gpu: str) -> Flow[Outcome]:
+        """Resume scheduling jobs on a drained GPU."""
         return self.session.command("/admin/gpus/undrain", UndrainedGpu(node_id=node_id, gpu=gpu))
 
     @operation

@@ -14,6 +14,7 @@ from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 class TokenOperations(Resource):
     @operation
     def tokens(self) -> Flow[TokenList]:
+        """List the API tokens, without their secrets."""
         return self.session.get("/tokens", TokenList, Page(limit=1000))
 
     @operation

@@ -49,6 +49,7 @@ class TournamentOperations(Resource):
 
     @operation
     def tournaments(self, query: PlanFilter = PlanFilter()) -> Flow[TournamentList]:
+        """List the tournaments that match a filter."""
         return self.session.get("/tournament/list", TournamentList, query)
 
     @operation
@@ -74,6 +75,7 @@ class TournamentOperations(Resource):
 
     @operation
     def abtests(self, query: PlanFilter = PlanFilter()) -> Flow[AbTestList]:
+        """List the A/B tests that match a filter."""
         return self.session.get("/abtest/list", AbTestList, query)
 
     @operation
@@ -93,6 +95,7 @@ class TournamentOperations(Resource):
 
     @operation
     def ssh_tournament_status(self, run_id: str) -> Flow[SshTournament]:
+        """Return the progress and results of a tournament on SSH hosts."""
         return self.session.get("/ssh_tournament/status", SshTournament, View(), run_id=run_id)
 
     @operation
@@ -123,6 +126,7 @@ class TournamentOperations(Resource):
 
     @operation
     def search_cancel(self, search_id: str, reason: str = "") -> Flow[Outcome]:
+        """Cancel a parameter search and its unfinished evaluations."""
         return self.session.command("/cmaes/cancel", SearchCancel(search_id, reason))
 
     @operation

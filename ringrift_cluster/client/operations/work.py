@@ -56,6 +56,7 @@ class WorkOperations(Resource):
 
     @operation
     def work_list(self, query: WorkFilter = WorkFilter()) -> Flow[WorkItems]:
+        """List the work items that match a filter."""
         return self.session.get("/work", WorkItems, query)
 
     @operation
@@ -123,11 +124,13 @@ class WorkOperations(Resource):
 
     @operation
     def work_fail(self, job: str, fence: int, error: str, *, error_class: str = "user") -> Flow[Outcome]:
+        """Report that a claimed job failed. `fence` is the job's fencing token."""
         body = FailJob(job=job, fence=fence, error_class=error_class, error=error)
         return self.session.command("/work/fail", body)
 
     @operation
     def work_cancel(self, work_id: str, reason: str = "") -> Flow[Outcome]:
+        """Cancel a work item and stop its job."""
         return self.session.command("/work/cancel", Cancel(work_id, reason))
 
     @operation
@@ -137,10 +140,12 @@ class WorkOperations(Resource):
 
     @operation
     def jobs(self, query: JobFilter = JobFilter()) -> Flow[JobList]:
+        """List the jobs that match a filter."""
         return self.session.get("/jobs", JobList, query)
 
     @operation
     def job(self, job_id: str, view: View = View()) -> Flow[JobView]:
+        """Return one job."""
         return self.session.get(path_of("jobs", job_id), JobView, view)
 
     @operation

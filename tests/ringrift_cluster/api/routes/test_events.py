@@ -15,7 +15,7 @@ import pytest
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.protocol.events import KINDS
+from ringrift_cluster.protocol.event_kinds import KINDS
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob

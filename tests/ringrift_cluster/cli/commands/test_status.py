@@ -14,7 +14,7 @@ from ringrift_cluster.cli.commands.events import IMPORTANT, format_event_line
 from ringrift_cluster.cli.commands.history import parse_day
 from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
-from ringrift_cluster.protocol.events import KINDS
+from ringrift_cluster.protocol.event_kinds import KINDS
 from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.schema.cluster import Event
