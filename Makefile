@@ -39,8 +39,7 @@ QUICK := tests/statemachine tests/snapshots tests/test_architecture.py \
 # Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
 LONG_TESTS = $(if $(ARGS),,$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --long $@)
 
-.PHONY: demo test quick snapshots checks suite coverage lint state constraints lowest fleet scripts simulate \
-	simulate-proof nemesis nat chaos voters upgrade pythons old-python macos fuzz learning bench clean help
+.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /	/'
@@ -74,6 +73,9 @@ quick: $(STAMP) ## run ruff and the fastest tests
 
 snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
 	$(BIN)/python -m pytest -q tests/snapshots --snapshot-update
+
+reference: $(STAMP) ## regenerate the reference pages of the manual from the code
+	$(BIN)/python -m tests.reference
 
 checks: $(STAMP)
 	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint state

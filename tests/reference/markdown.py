@@ -1,0 +1,58 @@
+"""Formats Markdown for the generated pages."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import textwrap
+from collections.abc import Iterable, Sequence
+
+#: The last column of every table describes the row.
+Row = Sequence[str]
+
+
+class MissingDescriptionError(Exception):
+    """An option, field or other documented name has no description in the code."""
+
+
+def code(text: object) -> str:
+    return f"`{text}`"
+
+
+def escape(text: str) -> str:
+    """Escape the characters outside code spans that Markdown would interpret."""
+    parts = re.split(r"(`[^`]*`)", text)
+    parts[::2] = [part.replace("<", "&lt;").replace("*", r"\*") for part in parts[::2]]
+    return "".join(parts)
+
+
+def paragraph(text: str) -> str:
+    return textwrap.fill(" ".join(text.split()), 120, break_long_words=False, break_on_hyphens=False)
+
+
+def docstring(text: str | None, owner: str) -> str:
+    """Convert a docstring or help text to Markdown. Indented and unwrapped paragraphs become code blocks."""
+    if not text:
+        raise MissingDescriptionError(f"{owner} has no description; add a docstring")
+    blocks = []
+    for block in inspect.cleandoc(text).split("\n\n"):
+        if block.startswith(("\b", "  ")):
+            literal = textwrap.dedent(block.removeprefix("\b").strip("\n"))
+            blocks.append(f"```text\n{literal}\n```")
+        else:
+            blocks.append(paragraph(escape(block)))
+    return "\n\n".join(blocks)
+
+
+def table(headings: Row, rows: Iterable[Row]) -> str:
+    """Format a table without its empty columns. Raises MissingDescriptionError if a row's last cell is empty."""
+    rows = list(rows)
+    if undescribed := [row[0] for row in rows if not row[-1]]:
+        raise MissingDescriptionError(f"{', '.join(undescribed)}: no description; add a help text or a #: comment")
+    columns = [column for column in range(len(headings)) if any(row[column] for row in rows)]
+
+    def line(cells: Row) -> str:
+        texts = (escape(" ".join(cells[column].split())).replace("|", r"\|") for column in columns)
+        return f"| {' | '.join(texts)} |"
+
+    return "\n".join([line(headings), "|" + "---|" * len(columns), *map(line, rows)])
