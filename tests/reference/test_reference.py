@@ -47,7 +47,7 @@ def test_every_alert_kind_is_described(source: str) -> None:
 
 
 def test_every_metric_of_a_node_part_is_described(source: str) -> None:
-    bodies = re.findall(r"    def metrics\(self\) -> \w+\[str, float\]:\n((?:        .*\n)+)", source)
+    bodies = re.findall(r"    def _?\w*metrics\(self\) -> \w+\[str, float\]:\n((?:        .*\n)+)", source)
     assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(bodies))) == PROCESS_METRICS.keys()
 
 
