@@ -70,6 +70,15 @@ def convert_string_values(given: Any, kind: type[T]) -> T:
     )
 
 
+def normalize_json(value: Any) -> Any:
+    """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
+    if isinstance(value, dict):
+        return {name: normalize_json(child) for name, child in value.items() if child is not None}
+    if isinstance(value, list):
+        return list(map(normalize_json, value))
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
 def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
     """Decode a setting with `settings_codec.decode`. Raises ValueError, listing the valid fields if one is unknown."""
     try:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
-import msgspec
-
+from executors.text import files as text_files
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
@@ -23,7 +22,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.protocol.decoding import decode_json
+from ringrift_cluster.protocol.decoding import convert_string_values, normalize_json
 from ringrift_cluster.protocol.ranges import parse_range
 from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart, SearchState
 from ringrift_cluster.protocol.work import NewWork
@@ -99,9 +98,8 @@ def start(
     refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
         try:
-            request = decode_json(
-                msgspec.json.Decoder(SearchStart).decode, read_text_argument(file).encode(), SearchStart
-            )
+            definition = normalize_json(text_files.parse_json(read_text_argument(file)))
+            request = convert_string_values(definition, SearchStart)
         except ValueError as error:
             raise fail(f"invalid search definition in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
     else:

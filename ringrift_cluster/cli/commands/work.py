@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 from click.exceptions import Exit
@@ -35,7 +35,7 @@ from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.protocol.decoding import convert_string_values, describe_error
+from ringrift_cluster.protocol.decoding import convert_string_values, describe_error, normalize_json
 from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems, NewWork, WorkFilter, WorkView
 from statemachine.types import HEX, Needs
 
@@ -153,7 +153,7 @@ def _parse_input(text: str, config: str, client: Client) -> NewInput:
 def _read_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
-        values = _normalize_json(text_files.parse_json_lines(read_text_argument(file)))
+        values = normalize_json(text_files.parse_json_lines(read_text_argument(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return convert_string_values(values, list[NewWork])
         document = values[0]
@@ -166,15 +166,6 @@ def _read_items(file: str) -> list[NewWork]:
         )
     except ValueError as error:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
-
-
-def _normalize_json(value: Any) -> Any:
-    """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
-    if isinstance(value, dict):
-        return {name: _normalize_json(child) for name, child in value.items() if child is not None}
-    if isinstance(value, list):
-        return list(map(_normalize_json, value))
-    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def _item_with_numbered_id(item: NewWork, number: int) -> NewWork:

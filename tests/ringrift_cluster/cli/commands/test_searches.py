@@ -51,3 +51,10 @@ def test_the_newest_search_is_shown_when_none_is_named(cli: Any) -> None:
         cli("search", "start", "--space", "x=1..2", "--id", name)
     assert mentions(cli("search", "show").splitlines()[0], "new")
     assert mentions(cli("search", "show", "olt", code=5), "olt old")
+
+
+def test_a_search_file_may_spell_numbers_as_table_tools_export_them(cli: Any, voter: Voter) -> None:
+    text = '{"search_id": "s0", "generations": 20.0, "target": null, "space": {"x": {"low": "0.001", "high": 2}}}'
+    cli("search", "start", "--file", "-", text=text)
+    spec = voter.live_state().searches["s0"].spec
+    assert (spec.generations, float(spec.space[0].low)) == (20, 0.001)
