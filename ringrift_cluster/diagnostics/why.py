@@ -30,7 +30,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
-from statemachine.work.project_versions import programs_missing_on_nodes
+from statemachine.work.project_versions import describe_build, programs_missing_on_nodes
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
 MAX_SAMPLE_SIZE = 1_000
@@ -75,6 +75,8 @@ class SchedulingExplainer:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
+        if build := describe_build(self._state, job):
+            message += f" ({build})"
         if job.desired == "stop":
             message += f" and has been asked to stop: {job.reason}"
         if restarts := job.restarts:

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from statemachine.schema.jobs import Actual, Job
 from statemachine.settings.projects import COMMIT, MAX_COMMIT, ProjectVersion, ProjectVersions
 
 if TYPE_CHECKING:
-    from statemachine.schema.jobs import Job
     from statemachine.settings.templates import Template
     from statemachine.state import State
 
@@ -75,6 +75,13 @@ def programs_missing_on_nodes(state: State, template: str, config: str = "") -> 
         return ()
     version = version_for_new_job(state, state.template(template), config)
     return tuple(name for name in (template, version) if name in lacking)
+
+
+def describe_build(state: State, job: Job) -> str:
+    """Describe the build that a starting job waits for, or return an empty string if its code version is ready."""
+    if job.actual is not Actual.STARTING or not job.version or job.version in (state.peers[job.peer].programs or ()):
+        return ""
+    return f"{job.peer} is building version {job.version[:12]}"
 
 
 def job_version_record(state: State, template: Template | None, digest: str | UnsetType) -> ProjectVersion | None:

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 
 from fastapi import APIRouter, Response
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
 from executors.jobs.logs import JobLogReader, JobLogsNotFound, Stream
@@ -40,6 +41,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJo
 from statemachine.errors import Code
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.state import State
+from statemachine.work.project_versions import describe_build
 
 router = APIRouter(tags=["jobs"], route_class=ApiRoute)
 reports = APIRouter(tags=["work"], route_class=ApiRoute)
@@ -63,13 +65,19 @@ def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
         matches = list(islice(filter(keep, sorted_jobs), query.limit + 1))
-        active = matches[: query.limit]
+        active = [_with_build_reason(state, job) for job in matches[: query.limit]]
         return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
     active = [] if query.after else list(islice(filter(keep, map(state.jobs.__getitem__, names)), query.limit))
     ended, after = paginate(
         state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and keep(job_record)
     )
-    return JobList(active, total, ended, after)
+    return JobList([_with_build_reason(state, job) for job in active], total, ended, after)
+
+
+def _with_build_reason(state: State, job: Job) -> Job:
+    """Return the job, with the build that it waits for as its `reason` unless it has another."""
+    build = "" if job.reason else describe_build(state, job)
+    return replace(job, reason=build) if build else job
 
 
 class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
@@ -142,7 +150,7 @@ async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> Job
 def show(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
-    return JobView(job, state.work.get(job.work))
+    return JobView(_with_build_reason(state, job), state.work.get(job.work))
 
 
 def _node_storing_logs(state: State, peer: str) -> str:

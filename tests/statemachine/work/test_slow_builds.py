@@ -1,0 +1,28 @@
+"""A job that waits for the build of its code version says so."""
+
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import ReportJob
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.types import Beat
+from statemachine.work.project_versions import describe_build
+from tests.support.state_machine import TEMPLATE, Cluster, bound, given, item, node, setting
+
+VERSION = ProjectVersion("b" * 64)
+
+
+def building(level: int = 3) -> Cluster:
+    """Return a cluster whose job for w1 is starting on a node that has not built its version."""
+    cluster = given(RaiseFeatureLevel(level), node("a"))
+    cluster.do(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
+    cluster.do(setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), item("w1"), bound("w1", "a"))
+    cluster.do(ReportJob("w1.1", cluster.job("w1").fence, "starting"))
+    return cluster
+
+
+def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
+    cluster = building()
+    assert VERSION.title in describe_build(cluster.state, cluster.job("w1"))
+    cluster.do(RecordHeartbeats((Beat("a", 1, programs={VERSION.digest: ""}),)))
+    assert describe_build(cluster.state, cluster.job("w1")) == ""
