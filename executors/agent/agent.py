@@ -190,6 +190,7 @@ class Agent:
                 clock=self.context.clock,
                 boot_id=self.context.boot_id,
                 disk_floor=self.options.disk_floor,
+                program_env_file=self.options.program_env_file,
             )
         self._shares_disk_pool = self.context.blobs.pool is None
         if self._shares_disk_pool:

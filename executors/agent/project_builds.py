@@ -24,7 +24,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 
-from executors.jobs import project_build
+from executors.jobs import project_build, secrets_file
 from executors.jobs.project_build import BuildFailed
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
@@ -35,6 +35,7 @@ from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
 from executors.storage.packed_tree import TreeArchiveError
+from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
 from statemachine.settings.projects import ProjectVersion
 
@@ -45,6 +46,8 @@ BUILD_TIMEOUT_S = 3_600.0
 #: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
 LEASE_S, RENEW_S = 120.0, 10.0
 DELETED_SUFFIX = ".gone"
+#: Shorter values in `program_env_file`, such as `1`, are not masked in build errors.
+MIN_SECRET_CHARS = 6
 
 
 class ReadyMarker(Struct, frozen=True):
@@ -69,12 +72,14 @@ class ProjectBuildCache:
         clock: Clock,
         boot_id: str,
         disk_floor: FreeSpaceThreshold,
+        program_env_file: Path | None = None,
     ) -> None:
         self._root = root
         self._disk = disk
         self._clock = clock
         self._boot_id = boot_id
         self._disk_floor = disk_floor
+        self._program_env_file = program_env_file
         self._in_use = in_use
         self._build_lock = asyncio.Lock()
         self._build_tasks: dict[str, asyncio.Task[Path]] = {}
@@ -97,17 +102,17 @@ class ProjectBuildCache:
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=ReadyMarker)
 
-    async def tree(self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
+    async def tree(self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str = "") -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
 
-        `fetch` returns the path of the version's archive. Raises BuildFailed, BadTree, OSError and any exception from
-        `fetch`.
+        `fetch` returns the path of the version's archive. `python` is the jobs' interpreter, if the build creates none
+        and it is not the node's own. Raises BuildFailed, TreeArchiveError, OSError and any exception from `fetch`.
         """
         name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
         build_task = self._build_tasks.get(name)
         if build_task is None:
             build_task = self._build_tasks[name] = asyncio.create_task(
-                self._fetch_and_build_tree(name, version, fetch), name=f"build of {name}"
+                self._fetch_and_build_tree(name, version, fetch, python), name=f"build of {name}"
             )
             build_task.add_done_callback(partial(self._on_build_done, name))
         return await asyncio.shield(build_task)
@@ -118,7 +123,7 @@ class ProjectBuildCache:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
     async def _fetch_and_build_tree(
-        self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]
+        self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str
     ) -> Path:
         folder = self._root / name
         if name not in self._ready or not await run_in_thread_pool(self._disk, (folder / "ready").exists):
@@ -129,7 +134,7 @@ class ProjectBuildCache:
                 await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
                 try:
                     await run_in_thread_pool(self._disk, packed_tree.unpack, packed, folder / "tree")
-                    await self._build(folder, version)
+                    await self._build(folder, version, python)
                     self._ready[name] = await run_in_thread_pool(self._disk, _validate_and_mark_ready, folder, version)
                 except (BuildFailed, TreeArchiveError, OSError):
                     # Keep the build log until the next attempt.
@@ -139,13 +144,19 @@ class ProjectBuildCache:
         await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
-    async def _build(self, folder: Path, version: ProjectVersion) -> None:
+    async def _build(self, folder: Path, version: ProjectVersion, python: str) -> None:
         """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
         build_dir, clock = folder / "build", self._clock
         base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
+        env_file = self._program_env_file
+        try:
+            secrets = await run_in_thread_pool(self._disk, secrets_file.read, env_file) if env_file else {}
+        except InvalidTextError as error:
+            raise BuildFailed(str(error)) from error
+        arguments = str(folder / "tree"), version.python, python, *version.build
         order = ShimOrder(
             # Run outside the project directory, whose package names may shadow the node's own packages.
-            argv=(sys.executable, "-m", project_build.__name__, str(folder / "tree"), version.python, *version.build),
+            argv=(sys.executable, "-m", project_build.__name__, *arguments),
             env={**base_env, "RINGRIFT_JOB_DIR": str(build_dir)},
             cwd=str(build_dir),
             nice=19,
@@ -154,7 +165,9 @@ class ProjectBuildCache:
         await run_in_thread_pool(self._disk, build_dir.mkdir, mode=0o700)
         deadline_s, abort_reason = clock.boot_s() + BUILD_TIMEOUT_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
-        process = await run_in_thread_pool(self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id)
+        process = await run_in_thread_pool(
+            self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id, secrets
+        )
         exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
             while not exit_task.done() and not (
@@ -173,6 +186,9 @@ class ProjectBuildCache:
             raise BuildFailed(f"the build was stopped: {abort_reason}; see {build_dir}/stdout.log for its output")
         if exit_record is None or exit_record.code or exit_record.signal:
             stderr = await run_in_thread_pool(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
+            # The message is stored in the cluster state, which every reader can see.
+            for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
+                stderr = stderr.replace(value, f"${name}") if len(value) >= MIN_SECRET_CHARS else stderr
             raise BuildFailed(stderr.strip() or "the build was killed")
 
     def _abort_reason(self, deadline_s: float) -> str:

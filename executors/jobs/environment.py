@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -15,6 +16,19 @@ THREAD_LIMIT_VARIABLES = (
     "NUMEXPR_NUM_THREADS",
     "VECLIB_MAXIMUM_THREADS",
 )
+#: A template sets this variable to the path of an interpreter to activate that interpreter's environment.
+PYTHON_VARIABLE = "RINGRIFT_PYTHON"
+
+
+def activation_variables(python: Path, search_path: str) -> dict[str, str]:
+    """Return the variables that activate the environment of an interpreter."""
+    if not python.is_absolute():
+        return {}
+    variables = {"PATH": f"{python.parent}{os.pathsep}{search_path}"}
+    for name, marker in (("VIRTUAL_ENV", "pyvenv.cfg"), ("CONDA_PREFIX", "conda-meta")):
+        if os.path.exists(python.parent.parent / marker):  # noqa: PTH110 - Path.exists raises if access is denied
+            variables[name] = str(python.parent.parent)
+    return variables
 
 
 def private_directory_variables(job_dir: Path) -> dict[str, str]:
@@ -40,6 +54,8 @@ def job_environment(
     if private:
         env |= private_directory_variables(job_dir)
     env |= variables
+    if python := variables.get(PYTHON_VARIABLE):
+        env |= activation_variables(Path(python), env.get("PATH", os.defpath))
     env |= {
         "RINGRIFT_JOB_DIR": str(job_dir),
         "RINGRIFT_SPEC": str(job_dir / "spec.json"),

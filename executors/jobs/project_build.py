@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import subprocess
@@ -43,9 +44,8 @@ def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ
             output.seek(max(start_offset, output.seek(0, 2) - _OUTPUT_TAIL_BYTES))
             output_tail = output.read().decode("utf-8", "replace")
         exit_description = f"exit code {result.returncode}" if result.returncode > 0 else f"signal {-result.returncode}"
-        raise BuildFailed(
-            error_summary.summarize(f"the build command `{command}` failed with {exit_description}", output_tail)
-        )
+        subject = "the build script" if "\n" in command else f"the build command `{command}`"
+        raise BuildFailed(error_summary.summarize(f"{subject} failed with {exit_description}", output_tail))
 
 
 def _environment_dir(python: str) -> str:
@@ -65,18 +65,21 @@ def bind_template_to_build(program: Template, version: ProjectVersion, tree: Pat
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
 
-def _precompile_bytecode(tree: Path, python: str) -> None:
-    """Precompile Python bytecode in the tree. It is copied with the sources, so jobs start faster."""
-    exclude_args = ["-x", rf"^\./{re.escape(_environment_dir(python))}/"] if python else []
-    command = [str(tree / python) if python else sys.executable, "-m", "compileall", "-q", *exclude_args, "."]
-    subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+def _precompile_bytecode(tree: Path, built_python: str, template_python: str) -> None:
+    """Precompile Python bytecode in the tree for the jobs' interpreter. It is copied with the sources, so jobs start
+    faster. Tests are skipped, because jobs do not import them.
+    """
+    python = str(tree / built_python) if built_python else template_python or sys.executable
+    excluded = r"/tests?/" + (rf"|^\./{re.escape(_environment_dir(built_python))}/" if built_python else "")
+    command = [python, "-m", "compileall", "-q", "-x", excluded, "."]
+    with contextlib.suppress(OSError):  # The job reports a missing interpreter.
+        subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 if __name__ == "__main__":
-    _tree, _python, *_commands = sys.argv[1:]
+    _tree, _built_python, _template_python, *_commands = sys.argv[1:]
     try:
         run_build_commands(Path(_tree), _commands, Path("stdout.log"), os.environ)
-        if not _python or os.access(Path(_tree, _python), os.X_OK):
-            _precompile_bytecode(Path(_tree), _python)
+        _precompile_bytecode(Path(_tree), _built_python, _template_python)
     except (BuildFailed, OSError) as error:
         sys.exit(str(error))

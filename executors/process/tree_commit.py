@@ -7,12 +7,14 @@ import subprocess
 import zlib
 from pathlib import Path
 from threading import Lock
-from typing import Dict, Tuple  # noqa: UP035 - Python 3.8 evaluates what is assigned
+from typing import Callable, Dict, Tuple  # noqa: UP035 - Python 3.8 evaluates what is assigned
 
 #: Must match the suffix in `statemachine.work.project_versions`.
 DIRTY = "-dirty"
 #: Timeout for the git command.
 GIT_TIMEOUT_S = 10.0
+#: Untracked directories that each machine generates, and that therefore do not count as changes.
+_GENERATED = (".venv", "venv", "__pycache__")
 
 #: Maps each tree to the fingerprint of its files and the commit that Git reported for that fingerprint.
 _commit_cache: Dict[str, Tuple[Tuple[int, int], str]] = {}  # noqa: UP006
@@ -57,16 +59,47 @@ def _head_fingerprint(git: Path) -> int:
     )
 
 
+def hidden_changes(git: Callable[..., str], tree: Path) -> list[str]:
+    """Return the tracked paths that are changed or missing although `git status` does not report them.
+
+    Git skips files that are marked assume-unchanged or skip-worktree, as in a sparse checkout. `git` runs a Git command
+    in `tree` and returns its output.
+    """
+    changed, blobs = [], {}
+    for entry in filter(None, git("ls-files", "-z", "-v", "--stage").split("\0")):
+        fields, _, path = entry.partition("\t")
+        tag, mode, blob, _ = fields.split()
+        if tag == "S" or tag.islower():
+            if not os.path.lexists(tree / path):
+                changed.append(path)
+            elif mode.startswith("100"):  # A regular file.
+                blobs[path] = blob
+    paths = list(blobs)
+    for start in range(0, len(paths), 500):  # The length of a command line is limited.
+        batch = paths[start : start + 500]
+        hashes = git("hash-object", "--", *batch).split()
+        changed += [path for number, path in enumerate(batch) if hashes[number] != blobs[path]]
+    return changed
+
+
 def _query_git(tree: str) -> str:
-    # The tree may belong to another user.
-    command = ["git", "-c", "safe.directory=*", "status", "--porcelain=v2", "--branch", "--", "."]
     env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     env["GIT_OPTIONAL_LOCKS"] = "0"
-    try:
+
+    def git(*arguments: str) -> str:
+        command = ["git", "-c", "safe.directory=*", *arguments]  # The tree may belong to another user.
         result = subprocess.run(command, cwd=tree, env=env, capture_output=True, timeout=GIT_TIMEOUT_S, check=True)
+        return os.fsdecode(result.stdout)
+
+    try:
+        lines = git("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", ".").splitlines()
+        changed = any(map(_is_change, lines)) or bool(hidden_changes(git, Path(tree)))
     except (OSError, subprocess.SubprocessError):
         return ""
-    lines = result.stdout.decode("utf-8", "replace").splitlines()
     commit = next((line.split()[-1] for line in lines if line.startswith("# branch.oid ")), "")
-    changed = any(not line.startswith("#") for line in lines)
     return commit + DIRTY * changed if commit.isalnum() else ""
+
+
+def _is_change(status_line: str) -> bool:
+    is_generated = status_line.startswith("? ") and Path(status_line[2:]).name in _GENERATED
+    return not (status_line.startswith("#") or is_generated)

@@ -32,7 +32,8 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
     """Copy a directory, excluding .git and paths that match `leave_out`. Raises NotInstalled and OSError.
 
     Python bytecode is copied, because recompiling a large project would add seconds to every start. Temporary bytecode
-    files such as `x.pyc.1234` are skipped, because another process may rename them during the copy.
+    files such as `x.pyc.1234` are skipped, because another process may rename them during the copy. A Python
+    environment that `leave_out` names is linked, so that commands such as `.venv/bin/python` work in the copy.
     """
     if not Path(tree).is_dir():
         text = f"the template's tree {tree} is not a directory on {platform.node()}; install the programs there"
@@ -53,6 +54,10 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
     except shutil.Error as error:
         # shutil.Error holds a long list of (source, target, reason) tuples. Report only the first reason.
         raise OSError(f"cannot copy {tree}: {error.args[0][0][2]}") from error
+    for path in leave_out:
+        environment, link = Path(tree, path), target / path
+        if any(environment.glob("bin/python*")) and link.parent.is_dir() and not os.path.lexists(link):
+            link.symlink_to(environment)
 
 
 def link_or_copy_input(source: Path, target: Path) -> None:

@@ -6,13 +6,14 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
+from executors.process import tree_commit
 from executors.storage.packed_tree import link_escapes_root
-from executors.text import files as text_files
-from ringrift_cluster.projects import packing_rules
+from ringrift_cluster.projects import ignore_files, packing_rules
 from ringrift_cluster.projects.manifest import BadProject
 
 #: Maximum total size of the files in a code version.
@@ -22,6 +23,7 @@ MAX_BYTES = 500_000_000
 ALWAYS_EXCLUDED = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox")
 #: Git sets these variables for hooks. They are removed because they would point a submodule to the wrong repository.
 _GIT_HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_PREFIX")
+_LFS_POINTER_START = b"version https://git-lfs.github.com/spec/"
 
 
 class CheckoutFiles(Struct, frozen=True):
@@ -38,26 +40,40 @@ class CheckoutFiles(Struct, frozen=True):
     outward: tuple[str, ...] = ()
     #: The entries of `paths` that Git does not track; empty outside a Git repository.
     untracked: tuple[str, ...] = ()
-    #: Notices about secrets and virtual environments that were excluded or packed.
+    #: Notices about files that the user may expect to be packed but are not, and the reverse.
     notices: tuple[str, ...] = ()
 
 
 def find(root: Path) -> CheckoutFiles:
     """List the files to pack.
 
-    Raises BadProject if Git fails, if Git tracks secrets, or if the files are too large. May also raise OSError.
+    Raises BadProject if Git fails, a merge is unresolved, Git tracks secrets, or the files are too large. May also
+    raise OSError.
     """
     in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
     listed = list(_list_git_files(root)) if in_git else []
+    notices = []
     if uses_git := bool(listed):
         commit = _run_git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
-        clean = not _run_git(root, "status", "--porcelain", "--", ".")
         tracked = set(_list_git_files(root, untracked=False))
+        empty = tuple(path for path in listed if path.endswith("/"))
+        # Untracked files count only if they are packed, which is determined below.
+        status = _run_git(root, "status", "--porcelain", "--untracked-files=no", "--ignore-submodules=untracked", ".")
+        hidden = tree_commit.hidden_changes(lambda *arguments: _run_git(root, *arguments), root)
+        clean = not (status or hidden or empty)
+        if missing := [path for path in hidden if not os.path.lexists(root / path)]:
+            notices.append(
+                f"not packed, because a sparse checkout omits them: {packing_rules.abbreviate_list(missing)}"
+            )
     else:  # This includes a directory that is ignored by an enclosing repository.
-        listed, commit, clean, tracked = list(_walk_files(root)), "", True, set()
-    empty = tuple(path for path in listed if path.endswith("/"))
+        listed = list(ignore_files.walk(root, (*ALWAYS_EXCLUDED, ".git")))
+        commit, clean, tracked, empty = "", True, set(), ()
+        if directories := [path for path in listed if path.endswith("/")]:
+            notices.append(
+                f"empty directories are not packed: {packing_rules.abbreviate_list(directories)} "
+                "(to pack one, add a file such as .gitkeep to it)"
+            )
     rules = packing_rules.read(root)
-    # Git lists a file with a merge conflict three times.
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
     outward = tuple(path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path))
@@ -65,9 +81,21 @@ def find(root: Path) -> CheckoutFiles:
     _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
     paths, secrets = packing_rules.without_secrets(root, paths, tracked, rules)
     untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
+    if pointers := [path for path in paths if _is_lfs_pointer(root / path)]:
+        notices.append(
+            f"warning: packed Git LFS pointers instead of the files: {packing_rules.abbreviate_list(pointers)}; "
+            "run `git lfs pull` and update the project"
+        )
+    clean = clean and not untracked and not (uses_git and pointers)
     return CheckoutFiles(
-        root, tuple(paths), commit, clean and not untracked, empty, outward, untracked, (*environments, *secrets)
+        root, tuple(paths), commit, clean, empty, outward, untracked, (*notices, *environments, *secrets)
     )
+
+
+def _is_lfs_pointer(file: Path) -> bool:
+    if file.is_symlink() or file.stat().st_size > 1024:
+        return False
+    return file.read_bytes().startswith(_LFS_POINTER_START)
 
 
 def resolve_commit(folder: Path, name: str) -> str:
@@ -87,9 +115,22 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
         if untracked
         else []
     )
+    if unmerged := _run_git(root, "ls-files", "-z", "--unmerged"):
+        conflicts = sorted({entry.partition("\t")[2] for entry in unmerged.split("\0") if entry})
+        raise BadProject(
+            f"{root} has unresolved merge conflicts in {packing_rules.abbreviate_list(conflicts)}; "
+            "resolve them and run `git add`, or abort the merge"
+        )
+
+    @cache
+    def is_behind_link(directory: Path) -> bool:
+        return directory != root and (directory.is_symlink() or is_behind_link(directory.parent))
+
     output = _run_git(root, "ls-files", "-z", "--cached", *untracked_options)
     for path in filter(None, output.split("\0")):
         full_path = root / path
+        if full_path != root and is_behind_link(full_path.parent):
+            continue  # A link has replaced the tracked directory, and is listed itself.
         if full_path.is_symlink() or full_path.is_file():
             yield path
         elif (full_path / ".git").exists():
@@ -110,29 +151,6 @@ def _run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     if result.returncode and not may_fail:
         raise BadProject(f"git failed to list the files in {root}: {os.fsdecode(result.stderr).strip()}")
     return os.fsdecode(result.stdout).removesuffix("\n")
-
-
-def _walk_files(root: Path) -> Iterator[str]:
-    """Yield the files of a directory without using Git. Patterns in its .gitignore apply, except for negations."""
-    file = root / ".gitignore"
-    lines = text_files.read(file).splitlines() if file.is_file() else []
-    patterns = [
-        *ALWAYS_EXCLUDED,
-        ".git",
-        *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!"),
-    ]
-
-    def stays(path: PurePosixPath) -> bool:
-        return packing_rules.path_matches_pattern(path, patterns)
-
-    for folder, folders, names in os.walk(root):
-        relative_dir = PurePosixPath(folder).relative_to(root)
-        links = [name for name in folders if (Path(folder) / name).is_symlink()]
-        folders[:] = [name for name in folders if name not in links and not stays(relative_dir / name)]
-        for name in (*names, *links):
-            full_path = Path(folder) / name
-            if not stays(relative_dir / name) and (full_path.is_symlink() or full_path.is_file()):
-                yield str(relative_dir / name)
 
 
 def _check_total_size(root: Path, sizes: dict[str, int]) -> None:

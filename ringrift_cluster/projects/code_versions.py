@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from msgspec import Struct
@@ -24,6 +24,10 @@ from statemachine.settings.templates import Template
 
 #: Matches a possible file or module name in a command's output.
 _PATH = re.compile(r"[\w./+-]+")
+#: Matches the errors of a program that reads a list of paths as if it were a data file.
+_MISREAD_INPUT = re.compile(
+    r"inputs-\S+\.txt|decod|pars(?:e|ing)\b|pickl|magic|not a (?:database|g?zip)", re.IGNORECASE
+)
 
 
 class PackedVersion(Struct, frozen=True):
@@ -106,6 +110,7 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
         hints = [
             f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
             for prefix in prefixes
+            if _MISREAD_INPUT.search(stage.problem)
         ]
         return "".join([unpacked_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
 
@@ -126,14 +131,30 @@ def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
 
     The error may refer to a file by its path on the machine that ran the command, or to a module by its name.
     """
-    for word in _PATH.findall(error_text):
-        for path in _candidate_paths(word.strip(".")):
-            if (checkout / path).exists() and not (copy / path).exists():
-                return (
-                    f"{path} exists in {checkout} but was not packed: it is ignored by git, links outside the project "
-                    f"or looks like a secret. To pack it anyway, add the line `!{path}` to {packing_rules.FILE}\n"
-                )
-    return ""
+    if "not a git repository" in error_text.lower() and copy != checkout:
+        return (
+            "the .git directory is not packed, so git commands fail in builds and jobs; the cluster records each "
+            "version's commit, which `ringrift-node workload versions` shows\n"
+        )
+
+    def first_unpacked(paths: Iterable[str]) -> str:
+        # Unlike Path.exists, lexists accepts a word that is too long for a path.
+        unpacked = (path for path in paths if os.path.lexists(checkout / path) and not os.path.lexists(copy / path))
+        return next(filter(None, unpacked), "")
+
+    mentioned = [path for word in _PATH.findall(error_text) for path in _candidate_paths(word.rstrip("."))]
+    directories = map(os.path.dirname, mentioned) if "no such file" in error_text.lower() else ()
+    if not (path := first_unpacked(mentioned) or first_unpacked(directories)):
+        return ""
+    top = checkout / Path(path).parts[0]
+    if any((top / mark).exists() for mark in packing_rules.ENVIRONMENT_MARKS):
+        return f"the virtual environment {top.name} is not packed; a [build] section in {FILE} can create it\n"
+    if (checkout / path).is_dir() and not any((checkout / path).iterdir()):
+        return f"the empty directory {path} is not packed; add a file such as {path}/.gitkeep to it\n"
+    return (
+        f"{path} exists in {checkout} but was not packed: it is ignored by git, links outside the project "
+        f"or looks like a secret. To pack it anyway, add the line `!{path}` to {packing_rules.FILE}\n"
+    )
 
 
 def _candidate_paths(word: str) -> Iterator[str]:
@@ -142,6 +163,6 @@ def _candidate_paths(word: str) -> Iterator[str]:
     for first in range(len(parts)):
         path = "/".join(parts[first:])
         yield path
-        if "/" not in path:
+        if "/" not in path and not path.startswith("."):
             module = path.replace(".", "/")
             yield from (module, f"{module}.py")

@@ -10,6 +10,7 @@ import os
 import re
 import unicodedata
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.jobs import templates
+from executors.jobs.environment import PYTHON_VARIABLE
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.projects import shell_commands
@@ -116,6 +118,15 @@ def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
     return read(*_locate_manifest(checkout), python, gpus)
 
 
+def enclosing_project(directory: Path) -> Path:
+    """Return the project directory that contains `directory`, or `directory` itself if there is none."""
+    for candidate in (directory, *directory.resolve().parents) if directory.is_dir() else ():
+        with suppress(ProjectNotFound):
+            _locate_manifest(candidate)
+            return candidate
+    return directory
+
+
 def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
     """Return the project's `ringrift.toml` and the directory in which its commands run. Raises BadProject."""
     if not checkout.is_dir():
@@ -128,8 +139,8 @@ def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
         if all((directory / file).is_file() for file in files):
             return builtin_file, directory
     raise ProjectNotFound(
-        f"{checkout} has no {FILE} to define its stages, and is not a RingRift checkout; create the file as shown "
-        "in the README, or run `ringrift-node workload adopt` in a terminal to create it interactively"
+        f"{checkout} has no {FILE} to define its stages, and is not a RingRift checkout; create the file by running "
+        "`ringrift-node workload adopt` in a terminal, or start from the example that `ringrift-node init DIR` creates"
     )
 
 
@@ -168,7 +179,7 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     try:
         project_file = convert_table(tables, ProjectFile, "")
         shell_commands.build_commands(project_file.build)
-        shell_commands.built_interpreter_path(project_file.build)
+        built_python = shell_commands.built_interpreter_path(project_file.build)
         stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
@@ -177,8 +188,15 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
         raise BadProject(f'{file} lists no game configs; add a line such as configs = ["hex8_2p"] at the top')
+    if python or built_python:
+        stages = [_activated(stage) if "run" in programs[stage.name] else stage for stage in stages]
     loop_settings = project_file.loop if gpus else project_file.loop | project_file.loop_on_cpu
     return Project(checkout, gpus, project_file.configs, tuple(stages), loop_settings, project_file.build)
+
+
+def _activated(stage: ProjectStage) -> ProjectStage:
+    """Return the stage, changed to run as if the environment of the project's interpreter were activated."""
+    return replace(stage, program=replace(stage.program, env={PYTHON_VARIABLE: "{python}", **stage.program.env}))
 
 
 def validate_stage_table(name: str, table: Mapping[str, Any], checkout: Path) -> None:
@@ -206,6 +224,8 @@ def _check_placeholders(stage: ProjectStage, steps: Sequence[str]) -> None:
 
 def build_game_config(project: Project, key: str) -> GameConfig:
     """Build the config/KEY setting from a project's stages. Raises BadProject."""
+    if not re.fullmatch(NAME, key) or len(key) > MAX_KEY:
+        raise BadProject(f"invalid config name {key!r}; use at most {MAX_KEY} letters, digits, - and _, as in hex8_2p")
     stages = {
         stage.name: {
             "template": stage.template,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
@@ -44,9 +45,12 @@ def selected_version(settings: Settings, project: str) -> ProjectVersion | None:
 def project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
     registered = distributed_projects(settings)
-    existing_name = next((name for name, versions in registered.items() if versions.checkout == str(checkout)), "")
+    directories = {name: Path(versions.checkout) for name, versions in registered.items() if versions.checkout}
+    names = [name for name, directory in directories.items() if directory == checkout] or [
+        name for name, directory in directories.items() if os.path.realpath(directory) == os.path.realpath(checkout)
+    ]
     name = name_from_directory(checkout)[:MAX_PROJECT_NAME_LENGTH]
-    return existing_name or (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
+    return names[0] if names else (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
 
 
 def original_checkout_path(settings: Settings, project: str, checkout: Path) -> Path:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import textwrap
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 
@@ -45,7 +46,7 @@ def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
             raise ValueError("with `shell = true`, it must be a string and not a list")
         return _bash_argv(run)
     if isinstance(run, str):
-        words = _split_command_line(run.strip())
+        words = _split_command_line(textwrap.dedent(run).strip())
     elif operator := next((word for word in run if word in ("&&", "||", "|", ">", ">>", "<", "2>&1")), ""):
         raise ValueError(f"`{operator}` is shell syntax; write the command as a string and add `shell = true`")
     elif len(run) > 1 and " " in run[0].strip() and "/" not in run[0].split()[0]:
@@ -83,22 +84,24 @@ def _scan(text: str) -> Iterator[tuple[str, str]]:
 def _split_command_line(text: str) -> list[str]:
     """Split a command line into arguments. Raises ValueError if it contains syntax that only a shell interprets."""
     units = [(unit, quote) for unit, quote in _scan(text) if unit != "\\\n"]
+    if any(quote == "#" for _, quote in units):
+        raise _needs_shell("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
     # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
     unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
     expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
     words = shlex.split("".join(unit for unit, _ in units))
-    runs_shell = bool(words) and PurePosixPath(words[0]).name in ("sh", "bash", "dash", "zsh")
+    runs_shell = any(PurePosixPath(word).name in ("sh", "bash", "dash", "zsh") for word in words)
     syntax = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted) or re.search(
         r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded
     )
     if syntax:
         raise _needs_shell(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
-    if any(quote == "#" for _, quote in units):
-        raise _needs_shell("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
     if words and (_ASSIGNMENT.match(words[0]) or words[0] in _SHELL_BUILTINS):
         raise _needs_shell(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
-    if second_command := re.search(rf"\n\s*(python[0-9.]*|{re.escape(unquoted.split()[0])})\s", unquoted + " "):
-        raise _needs_shell(f"the second command (`{second_command[1]}`)", ", or end the previous line with \\")
+    # Further lines are arguments if they are indented or start with an option or a placeholder.
+    if second_command := re.search(r"\n(?:[ \t]*(python[0-9.]*)\s|([^\s{_-]\S*))", unquoted):
+        name = second_command[1] or second_command[2]
+        raise _needs_shell(f"the second command (`{name}`)", ", or end the previous line with \\")
     return words
 
 
@@ -121,8 +124,9 @@ def _bash_argv(script: str) -> list[str]:
         for unit, quote in word:
             if unit[0] == "{" and unit[-1] == "}" and quote != "#":
                 name = variables.setdefault(unit, f"_{len(variables) + 1}_{re.sub(r'[^A-Za-z0-9]', '_', unit[1:-1])}")
-                reference = f"${{{{{name}}}}}"
-                parts.append({"": f'"{reference}"', '"': reference, "'": f"'\"{reference}\"'"}[quote])
+                # `${name+"$name"}` is one argument inside and outside of double quotes.
+                reference = "${{" + f'{name}+"${name}"' + "}}"
+                parts.append(f"'{reference}'" if quote == "'" else reference)
             else:
                 parts.append(unit if unit in ("{{", "}}") else unit.replace("{", "{{").replace("}", "}}"))
     if len(repeated) > 1:

@@ -116,7 +116,8 @@ async def _prepare_stage_template(context: AgentContext, stage_program: StagePro
             f"project {program.project} has no code version; add one with `ringrift-node workload update`"
         )
     resolve_holders = partial(context.resolve_file_holders, packed.digest)
-    tree = await projects.tree(stage_program.version, partial(context.transfers.fetch, packed, resolve_holders))
+    fetch = partial(context.transfers.fetch, packed, resolve_holders)
+    tree = await projects.tree(stage_program.version, fetch, program.defaults.get("python", ""))
     return bind_template_to_build(program, stage_program.version, tree)
 
 

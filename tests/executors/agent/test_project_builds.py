@@ -122,7 +122,7 @@ def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_th
         one.begin("a")
         one.begin("b")
         for work in ("a", "b"):
-            assert await one.completed(work) == {"built": "made\n", "had": "__pycache__ built.txt play.py"}
+            assert await one.completed(work) == {"built": "made\n", "had": "__pycache__ built.txt env play.py"}
         one.begin("c")
         assert (await one.completed("c"))["built"] == "made\n"
         assert one.builds == 1
@@ -310,3 +310,24 @@ def test_version_forfeits_on_a_build_failure_but_not_a_fetch_failure(fault: str,
         assert (row.error_class, row.attempts) == (("user", 1) if comes else ("infrastructure", 0))
 
     fleet(go)
+
+
+def test_a_build_gets_the_secrets_and_its_error_hides_them(tmp_path: Path) -> None:
+    secrets = tmp_path / "secrets"
+    secrets.touch(0o600)
+    secrets.write_text("INDEX_KEY=hunter2-hunter2\n")
+    holders: list[Holder] = []
+
+    async def steps() -> None:
+        async with node(tmp_path / "node", options=replace(NEWEST, program_env_file=secrets)) as started_node:
+            fleet = Fleet(started_node, holders, tmp_path / "builds.log")
+            version = fleet.select("printenv INDEX_KEY | tee {log} && false")
+            fleet.begin("w1")
+            assert "hunter2" not in await fleet.lacks(version)
+
+    try:
+        run(steps)
+    finally:
+        for holder in holders:
+            holder.close()
+    assert (tmp_path / "builds.log").read_text() == "hunter2-hunter2\n"

@@ -63,7 +63,7 @@ def test_submodules_are_uploaded_and_empty_ones_are_reported(repository: Path, t
         assert checkout_files.find(repository) == found
     fresh = checkout_files.find(tmp_path / "fresh")
     assert fresh.empty == ("lib/engine/",)
-    assert fresh.clean
+    assert not fresh.clean
 
 
 def test_links_outside_the_checkout_are_skipped_and_reported(repository: Path, tmp_path: Path) -> None:

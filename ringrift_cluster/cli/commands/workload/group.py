@@ -15,6 +15,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.project_build import bind_template_to_build
 from executors.text import files as text_files
 from executors.types import Progress, Report
+from ringrift_cluster.cli.commands.init import schema
 from ringrift_cluster.cli.commands.workload.adopt import adopt
 from ringrift_cluster.cli.commands.workload.update import update
 from ringrift_cluster.cli.commands.workload.versions import use, versions
@@ -57,6 +58,7 @@ app.command("adopt")(adopt)
 app.command("update")(update)
 app.command("versions")(versions)
 app.command("use")(use)
+app.command("schema")(schema)
 
 
 @app.command("try")

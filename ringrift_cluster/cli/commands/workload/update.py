@@ -25,7 +25,7 @@ from statemachine.settings.projects import ProjectVersion
 def update(
     call: CliContext,
     checkout: Annotated[
-        Path, Argument(help="Directory of a registered project. Default: the current directory.")
+        Path, Argument(help="A directory in a registered project. Default: the current directory.")
     ] = Path(),
     trial: Annotated[
         bool | None,
@@ -41,6 +41,7 @@ def update(
     """
     checkout = checkout.expanduser().absolute()
     try:
+        checkout = project.enclosing_project(checkout)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             current_settings = {row.name: row for row in client.settings().settings if row.version}
             projects = setting_changes.distributed_projects(current_settings)

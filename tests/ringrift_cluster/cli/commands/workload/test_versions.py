@@ -207,3 +207,16 @@ def test_both_commands_name_the_secrets_that_they_leave_out(checkout: Path, shel
     write(checkout, "programs.env")
     assert "programs.env" in shell.adopt(checkout, "--no-try")
     assert "programs.env" in shell.run("update", checkout)
+
+
+def test_update_finds_the_project_from_a_subdirectory_and_through_a_link(
+    checkout: Path, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shell.adopt(checkout, "--no-try")
+    write(checkout, "src/first.py")
+    monkeypatch.chdir(checkout / "src")
+    shell.run("update")
+    write(checkout, "src/second.py")
+    (tmp_path / "link").symlink_to(checkout)
+    shell.run("update", tmp_path / "link")
+    assert (list(shell.state.projects()), len(shell.project().versions)) == (["othello"], 3)

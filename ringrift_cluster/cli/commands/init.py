@@ -1,0 +1,68 @@
+"""The `init` and `workload schema` commands, which help to write a project and need no cluster."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from ringrift_cluster.cli.core.command import Argument
+from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
+from ringrift_cluster.cli.render.output import emit, emit_bytes
+from ringrift_cluster.cli.render.table import Printable
+from ringrift_cluster.projects.manifest_schema import project_file_schema
+
+STARTER = Path(__file__).parents[2] / "deploy" / "starter"
+SCHEMA_FILE = "ringrift.schema.json"
+
+
+class CreatedProject(msgspec.Struct, frozen=True):
+    """The result of `init`."""
+
+    directory: str
+    files: list[str]
+
+
+def init(
+    directory: Annotated[Path, Argument(help="Directory of the new project. It is created if it does not exist.")],
+    as_json: Json = False,
+) -> None:
+    """Create a small example project that learns Connect Four.
+
+    The project needs only Python, and is a starting point for your own. Existing files are never overwritten.
+    """
+    directory = directory.expanduser()
+    contents = {path.name: path.read_bytes() for path in sorted(STARTER.iterdir()) if path.is_file()}
+    contents[SCHEMA_FILE] = _encode_schema()
+    try:
+        if taken := [name for name in contents if (directory / name).exists() or (directory / name).is_symlink()]:
+            raise fail(f"{directory} already contains {', '.join(taken)}; choose a new directory.", EXIT_USAGE)
+        directory.mkdir(parents=True, exist_ok=True)
+        for name, content in contents.items():
+            (directory / name).write_bytes(content)
+    except OSError as error:
+        raise fail(f"cannot create a project in {directory}: {error.strerror}.", EXIT_USAGE) from error
+    emit(CreatedProject(str(directory), list(contents)), as_json, _format_created_project)
+
+
+def _format_created_project(project: CreatedProject) -> Iterable[Printable]:
+    yield f"created {len(project.files)} files in {project.directory}, described in README.md. To start training:"
+    yield "  ringrift-node serve --cluster 127.0.0.1:8770    # in another terminal, unless you have a cluster"
+    yield f"  ringrift-node workload adopt {shlex.quote(project.directory)}"
+
+
+def schema() -> None:
+    """Print the JSON Schema of ringrift.toml.
+
+    Save it as ringrift.schema.json, and start ringrift.toml with the line `#:schema ./ringrift.schema.json`. Editors
+    with TOML schema support then check and complete the file.
+    """
+    emit_bytes(_encode_schema())
+
+
+def _encode_schema() -> bytes:
+    return json.dumps(project_file_schema(), indent=2).encode() + b"\n"

@@ -1,0 +1,96 @@
+"""Generates the JSON Schema of `ringrift.toml` from the structs that parse the file."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from ringrift_cluster.projects.manifest import STAGES
+from ringrift_cluster.projects.manifest_tables import (
+    OTHER_STAGE_DESCRIPTION,
+    STAGE_DESCRIPTIONS,
+    TEMPLATE_KEYS,
+    ProjectFile,
+    StageFields,
+)
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
+
+Schema = dict[str, Any]
+
+_DESCRIBED_FIELD = re.compile(r"((?:^ +#: .*\n)+) +(\w+):", re.MULTILINE)
+#: The keys of [loop] that `ringrift.toml` is meant to set. The other fields of a config come from the stages.
+_LOOP_TABLES = ("selfplay", "training", "gate")
+
+
+def project_file_schema() -> Schema:
+    """Return the JSON Schema of `ringrift.toml`. Every key has a description.
+
+    The keys of a stage are in `definitions.stage`, to which each stage's table refers. There are no other references.
+    """
+    template_keys = _struct_schema(Template)["properties"]
+    stage = {
+        "type": "object",
+        "properties": _struct_schema(StageFields)["properties"] | {key: template_keys[key] for key in TEMPLATE_KEYS},
+        "additionalProperties": False,
+        "anyOf": [{"required": ["run"]}, {"required": ["template"]}],
+    }
+    config_keys = _struct_schema(GameConfig)["properties"]
+    loop_tables = {
+        name: {key: value for key, value in table.items() if key not in ("required", "default")}
+        for name, table in config_keys.items()
+        if name in _LOOP_TABLES
+    }
+    keys = _struct_schema(ProjectFile)["properties"]
+    for name in ("loop", "loop_on_cpu"):
+        keys[name] |= {"properties": loop_tables, "propertyNames": {"enum": [*config_keys]}}
+
+    def stage_table(description: str) -> Schema:
+        return {"description": description, "allOf": [{"$ref": "#/definitions/stage"}]}
+
+    return {
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "title": "ringrift.toml",
+        "description": "The pipeline of a project: its game configs, the command of each stage, and its build.",
+        "type": "object",
+        "required": ["configs", *STAGES],
+        "properties": keys | {name: stage_table(text) for name, text in STAGE_DESCRIPTIONS.items()},
+        "additionalProperties": stage_table(OTHER_STAGE_DESCRIPTION),
+        "definitions": {"stage": stage},
+    }
+
+
+def _struct_schema(kind: type[Struct]) -> Schema:
+    """Return the schema of a struct, with nested structs inlined and the `#:` comments as descriptions."""
+    (root,), definitions = msgspec.json.schema_components([kind], ref_template="{name}")
+    for struct in _structs_in(msgspec.inspect.type_info(kind)):
+        properties = definitions[struct.__name__]["properties"]
+        for comment, field in _DESCRIBED_FIELD.findall(inspect.getsource(struct)):
+            properties[field]["description"] = " ".join(line.strip()[3:] for line in comment.splitlines())
+
+    def inline(node: Any) -> Any:
+        if isinstance(node, list):
+            return [inline(child) for child in node]
+        if not isinstance(node, dict):
+            return node
+        node = {**definitions.get(node.get("$ref", ""), {}), **node}
+        # TOML has no null, so an optional value is described by its other types.
+        options = [option for option in node.pop("anyOf", ()) if option.get("type") != "null"]
+        node = inline(options[0]) | node if len(options) == 1 else node | ({"anyOf": options} if options else {})
+        if "pattern" in node:
+            node["pattern"] = node["pattern"].removesuffix(r"(?!\n)")  # Not every validator supports lookahead.
+        return {key: inline(value) for key, value in node.items() if key not in ("$ref", "title") and value is not None}
+
+    # Defaults may be tuples or structs, which encoding turns into JSON values.
+    return msgspec.json.decode(msgspec.json.encode(inline(root)), type=Schema)
+
+
+def _structs_in(node: object) -> set[type[Struct]]:
+    """Return the struct types that occur anywhere in a `msgspec.inspect` type."""
+    children = msgspec.structs.astuple(node) if isinstance(node, Struct) else node if isinstance(node, tuple) else ()
+    nested = {struct for child in children for struct in _structs_in(child)}
+    return nested | {node.cls} if isinstance(node, msgspec.inspect.StructType) else nested

@@ -1,0 +1,25 @@
+"""`ringrift-node init` and `workload schema`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.projects import manifest
+from tests.ringrift_cluster.cli.calls import runner
+
+
+def test_init_creates_a_valid_project_with_its_schema(tmp_path: Path) -> None:
+    directory = tmp_path / "new" / "My Game"
+    result = runner.invoke(app, ["init", str(directory), "--json"])
+    assert sorted(json.loads(result.stdout)["files"]) == sorted(path.name for path in directory.iterdir())
+    assert all((directory / stage.program.argv[1]).is_file() for stage in manifest.load_project(directory, "").stages)
+    assert (directory / "ringrift.schema.json").read_text() == runner.invoke(app, ["workload", "schema"]).stdout
+
+
+def test_init_changes_nothing_if_a_file_exists(tmp_path: Path) -> None:
+    (tmp_path / "train.py").write_text("mine")
+    for directory in (tmp_path, tmp_path / "train.py"):
+        assert runner.invoke(app, ["init", str(directory)]).exit_code == 2
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"train.py": "mine"}
