@@ -64,6 +64,7 @@ COMMANDS = {
     },
     "Setup": {
         "demo": ("Run a complete demo cluster on this machine.", "serve", "demo"),
+        "init": ("Create a small example project that learns a game.", "init", "init"),
         "serve": ("Run a node on this machine.", "serve", "serve"),
         "fleet": ("Create a cluster over SSH; add and update machines.", "fleet.group", "app"),
         "examples": ("Print example configuration and monitoring files.", "examples", "examples"),

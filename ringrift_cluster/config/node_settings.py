@@ -99,7 +99,14 @@ def normalize_size(size: Any) -> Any:
         raise ValueError(f"{size!r} {error}") from error
 
 
-AbsolutePath = Annotated[Path, AfterValidator(absolute_path)]
+def require_path_text(path: Any) -> Any:
+    """Reject a blank path, which would otherwise mean the current directory. Raises ValueError."""
+    if isinstance(path, str) and not path.strip():
+        raise ValueError("the path is empty; set a path, or remove the setting to use the default")
+    return path
+
+
+AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(absolute_path)]
 #: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
 Bytes = Annotated[ByteSize, BeforeValidator(normalize_size), AfterValidator(int)]
 

@@ -42,6 +42,7 @@ from statemachine.state import Txn
 from statemachine.tallies import total_games
 from statemachine.types import JobProgress, Output
 from statemachine.work import checkpoints
+from statemachine.work.project_versions import describe_build
 from statemachine.work.queue import pass_outputs_to_dependents
 
 #: The parameter of an audit evaluation that identifies the match it replays.
@@ -435,6 +436,8 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
         )
     else:
         reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=now - job.granted_at_ms)
+        if txn.cluster.feature_level >= stored_texts.LEVEL and (build := describe_build(txn.state, job)):
+            reason += f": {build}; the build continues, and the item is queued again"
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
         if txn.cluster.feature_level < deadlines.STOP_BEFORE_REQUEUE_LEVEL or not request_stop(txn, job, reason):

@@ -51,3 +51,11 @@ def test_a_node_setting_error_names_the_file_only_if_the_value_comes_from_it(tmp
     with pytest.raises(node_settings.SettingsError, match="cpu_slots") as caught:
         node_settings.load_node_settings({"cpu_slots": "few"}, file)
     assert file.name not in str(caught.value)
+
+
+@pytest.mark.parametrize("name", ["data_dir", "notice_file"])
+def test_an_empty_path_is_refused_instead_of_meaning_the_current_directory(tmp_path: Path, name: str):
+    file = tmp_path / "node.toml"
+    file.write_text(f'{name} = ""\n')
+    with pytest.raises(node_settings.SettingsError, match=name):
+        node_settings.load_node_settings({}, file)

@@ -1,5 +1,7 @@
 """A job that waits for the build of its code version says so."""
 
+import pytest
+
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.peers import RecordHeartbeats
@@ -26,3 +28,13 @@ def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
     assert VERSION.title in describe_build(cluster.state, cluster.job("w1"))
     cluster.do(RecordHeartbeats((Beat("a", 1, programs={VERSION.digest: ""}),)))
     assert describe_build(cluster.state, cluster.job("w1")) == ""
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_the_start_timeout_names_the_build_from_level_4(level):
+    cluster = building(level)
+    for _ in range(1_000):
+        if cluster.after(5_000, beating=["a"]).job("w1").reason:
+            break
+    assert cluster.job("w1").reason
+    assert (VERSION.title in cluster.job("w1").reason) == (level == 4)
