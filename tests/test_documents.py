@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[1]
 DOCS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 GUARANTEES = ROOT / "docs" / "internals" / "guarantees.md"
 #: The migration guide mentions both former and current names.
-MIGRATING = ROOT / "docs" / "migrating.md"
+MIGRATING = ROOT / "docs" / "operations" / "migrating.md"
 RULES = ROOT / "deploy" / "prometheus" / "rules.yml"
 UNITS = [ROOT / "deploy" / "node.example.toml", ROOT / "deploy" / "ringrift-node.service"]
 PACKAGES = ("ringrift_cluster", "executors")
@@ -47,6 +47,35 @@ APPLICATION: Any = app
 #: Commands with subcommands, so that text such as `voters add` is recognized as a command.
 GROUPS_OF_COMMANDS = frozenset(name for name, command in APPLICATION.commands.items() if hasattr(command, "commands"))
 each_document = pytest.mark.parametrize("document", DOCS, ids=lambda path: str(path.relative_to(ROOT)))
+
+
+# --- Markdown ---------------------------------------------------------------------------------------
+
+FENCED_BLOCK = re.compile(r"^ *```(\w*)[^\n]*\n(.*?)^ *```", flags=re.MULTILINE | re.DOTALL)
+#: Languages of fenced blocks that contain program output or a diagram.
+NOT_COMMANDS = ("text", "mermaid")
+
+
+def without_fenced_blocks(text: str) -> str:
+    return FENCED_BLOCK.sub("", text)
+
+
+def inline_code(text: str) -> list[str]:
+    """Return the inline code spans. An unmatched backtick affects only its own paragraph."""
+    paragraphs = without_fenced_blocks(text).split("\n\n")
+    return [" ".join(code.split()) for paragraph in paragraphs for code in INLINE.findall(paragraph)]
+
+
+def without_output(text: str) -> str:
+    """Remove program output. A `console` block keeps its `$ ` commands and their continuation lines."""
+
+    def commands(block: re.Match[str]) -> str:
+        if block[1] == "console":
+            typed = re.findall(r"^ *\$ ((?:'[^']*'|\\\n|.)*)", block[2], flags=re.MULTILINE)
+            return "\n".join(["```sh", *typed, "```"])
+        return "" if block[1] in NOT_COMMANDS else block[0]
+
+    return FENCED_BLOCK.sub(commands, text)
 
 
 # --- tests ------------------------------------------------------------------------------------------
@@ -96,11 +125,13 @@ def test_the_guarantees_cite_tests_by_name() -> None:
 def logical_lines(text: str) -> Iterator[str]:
     """Yield the command lines of code blocks, joining continuation lines and quoted newlines."""
     open_line, fenced = "", False
-    for line in text.splitlines():
+    for line in without_output(text).splitlines():
         if line.lstrip().startswith("```"):
             fenced = not fenced
             continue
-        if not open_line and not ((fenced or line.startswith("    ")) and f"{NODE} " in line):
+        # An indented line with inline code continues a list item.
+        is_code = fenced or (line.startswith("    ") and "`" not in line)
+        if not open_line and not (is_code and f"{NODE} " in line):
             continue
         open_line = open_line.removesuffix("\\") + line + "\n" * (not line.endswith("\\"))
         try:
@@ -114,9 +145,7 @@ def logical_lines(text: str) -> Iterator[str]:
 
 def command_lines(text: str) -> Iterator[list[str]]:
     """Yield the arguments after `ringrift-node` in code blocks and inline code."""
-    prose = re.sub(r"^ {4}.*$", "", text, flags=re.MULTILINE)
-    # An unmatched backtick affects only its own paragraph.
-    inline = [" ".join(found.split()) for part in prose.split("\n\n") for found in INLINE.findall(part)]
+    inline = inline_code(text)
     short = [f"{NODE} {code}" for code in inline if code.partition(" ")[0] in GROUPS_OF_COMMANDS and " " in code]
     for line in (*logical_lines(text), *(code for code in inline if code.startswith(f"{NODE} ")), *short):
         words = shlex.split(line, comments=True)
@@ -190,8 +219,9 @@ FOREIGN_OPTIONS = {
 
 @each_document
 def test_every_documented_option_exists(document: Path) -> None:
-    named = {code.split()[0] for code in INLINE.findall(document.read_text(encoding="utf-8")) if code.startswith("--")}
-    assert named - options_of(APPLICATION) - FOREIGN_OPTIONS == set()
+    code_spans = inline_code(document.read_text(encoding="utf-8"))
+    named = {code.split()[0].removesuffix(",") for code in code_spans if code.startswith("--")}
+    assert named - options_of(APPLICATION) - FOREIGN_OPTIONS - {"--help"} == set()
 
 
 # --- links, endpoints, codes, metrics ----------------------------------------------------------------------
@@ -199,8 +229,7 @@ def test_every_documented_option_exists(document: Path) -> None:
 
 def anchors(text: str) -> set[str]:
     """Return a document's heading anchors, as common Markdown viewers generate them."""
-    prose = re.sub(r"^ {4}.*$", "", text, flags=re.MULTILINE)
-    headings = re.findall(r"^#+ (.+)$", prose, flags=re.MULTILINE)
+    headings = re.findall(r"^#+ (.+)$", without_fenced_blocks(text), flags=re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
@@ -276,11 +305,18 @@ def test_every_setting_that_a_document_sets_is_taken(document: Path) -> None:
             settings_codec.decode(words[2], words[3])
 
 
+def unknown_node_settings(text: str) -> set[str]:
+    """Return the top-level keys in TOML examples that are neither node settings nor keys of `ringrift.toml`."""
+    blocks = [body for language, body in FENCED_BLOCK.findall(text) if language == "toml"]
+    top_levels = [re.split(r"^ *\[", block, flags=re.MULTILINE)[0] for block in blocks]
+    keys = {key for part in top_levels for key in re.findall(r"^ *([a-z_]+) = ", part, flags=re.MULTILINE)}
+    indented = re.findall(r"^ {4,}([a-z_]+) = ", without_fenced_blocks(text), flags=re.MULTILINE)
+    return {*(keys - {"configs"}), *indented} - set(Settings.model_fields)
+
+
 @each_document
 def test_every_documented_settings_file_key_exists(document: Path) -> None:
-    text = re.sub(r"^```python.*?^```", "", document.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
-    keys = re.findall(r"^ {4,}([a-z_]+) = ", text, flags=re.MULTILINE)
-    assert set(keys) - set(Settings.model_fields) == set()
+    assert unknown_node_settings(document.read_text(encoding="utf-8")) == set()
 
 
 @cache
@@ -300,7 +336,10 @@ def test_every_variable_that_a_document_names_is_read(document: Path) -> None:
 @each_document
 def test_every_target_of_make_that_a_document_names_exists(document: Path) -> None:
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), flags=re.MULTILINE)
-    named = re.findall(r"(?:`|^ {4})make ([a-z-]+)", document.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    text = without_output(document.read_text(encoding="utf-8"))
+    code = "\n".join([*inline_code(text), *(body for _, body in FENCED_BLOCK.findall(text))])
+    named = re.findall(r"^ *make ([a-z-]+)", code, flags=re.MULTILINE)
+    named += re.findall(r"^ {4}make ([a-z-]+)", text, flags=re.MULTILINE)
     assert set(named) - set(targets) == set()
 
 
@@ -313,7 +352,7 @@ def project_files() -> frozenset[str]:
 
 @each_document
 def test_every_file_of_the_project_that_a_document_names_exists(document: Path) -> None:
-    code = INLINE.findall(document.read_text(encoding="utf-8"))
+    code = inline_code(document.read_text(encoding="utf-8"))
     named = {name for name in code if re.fullmatch(r"(?!/)[\w/.-]+\.(?:py|toml|service|yml)|deploy/[\w/.-]+", name)}
     missing = {name for name in named if not (ROOT / name).exists()}
     assert {name for name in missing if not any(path.endswith(f"/{name}") for path in project_files())} == set()
@@ -331,6 +370,13 @@ def test_document_checks_detect_errors(tmp_path: Path) -> None:
     text = "    ringrift-node work add \\\n        --no-such\n\nand `ringrift-node fly`\n    make demo ARGS=--fast\n"
     wrong = [wrong_in(words) for words in command_lines(text)]
     assert wrong == ["no option '--no-such'", "no command 'fly'", "no option '--fast'"]
+    steps = (
+        "1. Run it:\n\n    ```console\n    $ ringrift-node work add \\\n        --no-such\n"
+        "    ringrift-node can't fly\n    ```\n\n    Then it's `ringrift-node swim`.\n"
+    )
+    assert [wrong_in(words) for words in command_lines(steps)] == ["no option '--no-such'", "no command 'swim'"]
+    assert anchors("# A title\n```sh\n# a comment\n```\n") == {"a-title"}
+    assert unknown_node_settings("```toml\nnode_id = 'a'\ncolor = 1\n[build]\nrun = []\n```\n") == {"color"}
     assert wrong_in(["status", "too", "many"]) == "2 arguments"
     assert wrong_in(["status", "--api"]) == "--api without its value"
     assert [wrong_in(words) for words in command_lines("`raft verify --json` `raft verify` `voters fly v1`")] == [

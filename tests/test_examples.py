@@ -16,7 +16,7 @@ from tests.support.cluster import TestCluster, eventually
 from tests.support.preloaded import run_cli
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs" / "client.md"
+PAGE = ROOT / "docs" / "training" / "python-client.md"
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
 
 
@@ -58,7 +58,7 @@ def test_every_example_runs_beside_the_worker_that_the_page_shows(tmp_path: Path
 
 @pytest.mark.cluster
 def test_the_first_job_completes(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "start.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "tutorials" / "demo.md").read_text(encoding="utf-8")
     (commands,) = re.findall(r"^    ringrift-node settings set template/hello.*?work show hello-1", page, re.M | re.S)
     setting, _, last = commands.rpartition("\n")
     cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from statemachine.settings.templates import Template
 
-MANUAL = Path(__file__).parents[2] / "docs/engine.md"
+MANUAL = Path(__file__).parents[2] / "docs/training/integrate-engine.md"
 
 
 def program(folder: Path) -> Template:

@@ -1,4 +1,4 @@
-"""Runs the command for each question in docs/commands.md on a cluster that has been training for some time."""
+"""Runs the command for each task in docs/training/command-line.md on a cluster that has been training."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from tests.support.feeding import Voter, services_of
 from tests.support.fleet import Fleet
 from tests.support.served import served
 
-PAGE = Path(__file__).parents[3] / "docs" / "commands.md"
-#: The config used in docs/commands.md, and a config of the small cluster below.
+PAGE = Path(__file__).parents[3] / "docs" / "training" / "command-line.md"
+#: The config used in docs/training/command-line.md, and a config of the small cluster below.
 CONFIG, HERE = "hex8_2p", "hex8_3p"
 #: a value that the output of each of these commands must contain
 ANSWERS = {
@@ -55,7 +55,7 @@ ANSWERS = {
 
 
 def documented_commands() -> list[str]:
-    """Return the commands in the tables of docs/commands.md, in order."""
+    """Return the commands in the tables of docs/training/command-line.md, in order."""
     rows = re.findall(r"^\|.*\| *(`ringrift-node .*`) *\|$", PAGE.read_text(), flags=re.MULTILINE)
     return re.findall(r"`ringrift-node (.*?)`", "\n".join(rows))
 
