@@ -21,7 +21,7 @@ FILLING = {"disk_filling", "memory_filling"}
 
 def documented() -> set[str]:
     """Return the words in code marks and the numbers anywhere on the page."""
-    return {*re.findall(r"\w+", " ".join(re.findall(r"`([^`]+)`", PAGE))), *re.findall(r"\b\d+\b", PAGE)}
+    return {*re.findall(r"\w+", " ".join(re.findall(r"`([^`\n]+)`", PAGE))), *re.findall(r"\b\d+\b", PAGE)}
 
 
 def given(source: str) -> Iterator[str]:
