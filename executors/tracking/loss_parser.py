@@ -2,7 +2,8 @@
 
 A line such as `Epoch [3/20], Train Loss: 0.71, Val Loss: 0.80` yields `train_loss` and `val_loss` at step 3. A name is
 treated as a loss if it contains "loss" and is not a setting such as `loss_weight`. On a line that mentions a loss, a
-component such as `policy 0.31` is also treated as a loss.
+component such as `policy 0.31` is also treated as a loss. A loss belongs to the data split that the line mentions last
+before it, so `Train: loss 0.5 | Val: loss 0.9` yields `loss` and `val_loss`.
 """
 
 from __future__ import annotations
@@ -11,37 +12,53 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from msgspec import Struct
-
 from executors.jobs.output_patterns import MAX_LINE_CHARS
 from executors.text import numbers
-from statemachine.types import MAX_COUNT
+from executors.tracking.curve_names import SPLIT_WORDS, is_loss_name, normalize_name, split_of, with_split
+from executors.tracking.steps import COUNTERS
 
-#: The maximum length of a loss name.
-MAX_NAME_CHARS = 64
 #: The maximum nesting depth searched in a JSON row.
 MAX_DEPTH = 4
-#: The names of training progress counters, most fine-grained first.
-COUNTERS = ("step", "iteration", "batch", "update", "epoch", "sample")
+#: The names of columns whose value identifies the data split of a row.
+SPLIT_COLUMNS = ("split", "phase", "mode", "stage", "set", "subset", "dataset", "type")
 
-_WORDS = "train(?:ing)?|val(?:id(?:ation)?)?|eval|test|policy|value|total|avg|average|mean|actor|critic|entropy|aux"
-_NUMBER = r"(?P<value>[-+]?(?:\d[\d.,_']*|[.,]\d+)(?:[eE][-+]?\d+)?|[-+]?(?:nan|inf(?:inity)?)\b)(?![\w%])"
-#: The separator between a name and its value, such as `=`, `: ` or `': tensor(`.
-_SEPARATOR = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\()?"""
-_LOSS = re.compile(
-    rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*){_SEPARATOR}{_NUMBER}", re.IGNORECASE
+_WORDS = f"{SPLIT_WORDS}|policy|value|total|avg|average|mean|actor|critic|entropy|aux"
+#: A number ends with a digit, so that it excludes following punctuation. The atomic group prevents a partial match.
+_NUMBER = (
+    r"(?P<value>(?>[-+]?(?:\d(?:[\d.,_']*\d)?|[.,]\d+)(?:\.?[eE][-+]?\d+)?)|[-+]?(?:nan|inf(?:inity)?)\b)(?![\w%])"
 )
-_PART = re.compile(rf"\b(?P<name>policy|value|total|actor|critic|entropy){_SEPARATOR}{_NUMBER}", re.IGNORECASE)
-_COUNTER = re.compile(
-    r"\b(?:global[ _]?|num[ _]?|total[ _]?)?(?P<name>step|iter(?:ation)?|batch|update|epoch|sample)s?"
-    r"""\b["']?[\s:=#(\[]{0,4}(?P<value>\d[\d,._']*)""",
+#: The separator between a name and its value, such as `=`, `: `, `': '` or `': tensor(`.
+_SEPARATOR = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\(|["'])?"""
+_LOSS = re.compile(
+    rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*(?: ?[(\[](?:{SPLIT_WORDS})[)\]])?)"
+    rf"{_SEPARATOR}{_NUMBER}",
     re.IGNORECASE,
 )
-_LOSS_WORD = re.compile(r"loss", re.IGNORECASE)
-#: Names that are not loss curves: settings, and the baseline loss of a constant prediction.
-_NO_LOSS = re.compile(
-    r"losses|loss[_./-]?(?:weight|w$|scal|coef|fact|fn|func|type|ratio|thresh|clip)|^constant", re.IGNORECASE
+_PART = re.compile(rf"\b(?P<name>policy|value|total|actor|critic|entropy|mse){_SEPARATOR}{_NUMBER}", re.IGNORECASE)
+#: Matches the start of `loss: train 0.5, val 0.9`, and the values that follow it.
+_SPLIT_LIST = re.compile(rf"\bloss(?:es)?\W{{1,3}}(?=(?:{SPLIT_WORDS}){_SEPARATOR}{_NUMBER})", re.IGNORECASE)
+_SPLIT_VALUE = re.compile(rf"\b(?P<name>{SPLIT_WORDS}){_SEPARATOR}{_NUMBER}", re.IGNORECASE)
+#: A word that labels the rest of a line, unlike the same word in a path or in a setting such as `test=0`.
+_SPLIT_LABEL = re.compile(rf"""(?<![\w./-])(?:{SPLIT_WORDS})(?![\w/=-]|\.\w|["']:\s*[^\s{{])""", re.IGNORECASE)
+#: After a slash or `per`, the word is the unit of a rate, as in `time/step 12 ms`.
+_COUNTER = re.compile(
+    r"(?<!time/)(?<!s/)(?<!sec/)(?<!per )\b(?:global[ _]?|num[ _]?|total[ _]?)?"
+    r"(?P<name>step|iter(?:ation)?|batch|update|epoch|sample)s?"
+    r"""\b["']?[\s:=#(\["']{0,4}(?P<value>\d[\d,._']*+)(?!\s?(?:ms|us|s)\b)""",
+    re.IGNORECASE,
 )
+_COUNTER_COLUMN = re.compile(r"(?:.*[_/]|n)?(step|iter|batc|upda|epoc|samp)[a-z]*(?:_train)?")
+_NO_COUNTER_COLUMN = re.compile(r"loss|per_|time[_/]|(?:^|_)(?:ms|s|sec|max)[_/]|size")
+#: The position within an epoch, as in `[100/2000 (5%)]` or in a progress bar.
+_POSITION = re.compile(r"[\[(|]\s*(?P<value>\d+)/\d+(?![\d/])")
+_MATCH_RESULT = re.compile(rf"\b(?P<name>win|won|draw|tie)s?{_SEPARATOR}{_NUMBER}", re.IGNORECASE)
+_LOSS_WORD = re.compile(r"loss", re.IGNORECASE)
+#: Leela Zero and its descendants print their losses without the word "loss".
+_UNNAMED_LOSSES = re.compile(r"^step \d+.{0,40} policy=.{0,120} total=")
+_TABLE_ROW = re.compile(r"[|│]\s*([\w/ .-]{1,80})[|│]\s*(\S*)\s*[|│]\s*")
+_HEADING = re.compile(rf"\W{{0,40}}({SPLIT_WORDS})(?: (?:results?|set|metrics))?\W{{0,40}}", re.IGNORECASE)
+#: The key of the Hugging Face Trainer's final summary, whose `train_loss` is the mean over the whole run.
+_RUN_SUMMARY = "train_runtime"
 
 
 class LossReport(NamedTuple):
@@ -52,40 +69,114 @@ class LossReport(NamedTuple):
 
 
 def mentions_loss(line: str) -> bool:
-    return _LOSS_WORD.search(line) is not None
+    return bool(_LOSS_WORD.search(line) or _UNNAMED_LOSSES.match(line))
+
+
+def join_blocks(lines: Iterable[str]) -> Iterator[str]:
+    """Rewrite reports that span several lines so that each line can be parsed alone.
+
+    A two-column table, as printed by Stable-Baselines3, becomes one line. A heading such as `Validation:` is prepended
+    to the indented lines below it, and to the next line if it ends with a colon.
+    """
+    cells: list[str] = []
+    heading, labels_next_line = "", False
+    for line in lines:
+        if row := _TABLE_ROW.fullmatch(line):
+            cells += [f"{row[1].strip()}={row[2]}"] if row[2] else []
+            continue
+        if cells:
+            yield " ".join(cells)
+            cells = []
+        if match := _HEADING.fullmatch(line):
+            heading, labels_next_line = match[1], line.rstrip().endswith(":")
+            continue
+        if not (labels_next_line or line[:1].isspace()):
+            heading = ""
+        labels_next_line = False
+        yield f"{heading}: {line}" if heading else line
+    if cells:
+        yield " ".join(cells)
 
 
 def parse_line(line: str) -> LossReport | None:
     """Extract the losses from a printed line, or return None if it has none."""
     line = line[:MAX_LINE_CHARS]
-    if not mentions_loss(line):
+    if not mentions_loss(line) or _RUN_SUMMARY in line:
         return None
-    losses = dict(_parse_loss_pairs(_LOSS, line))
+    match_results = {name: value for _, name, value in _find_values(_MATCH_RESULT, line)}
+    values = [
+        (start, name, value)
+        for start, name, value in _find_values(_LOSS, line)
+        if is_loss_name(name) and not _counts_lost_games(name, value, match_results)
+    ]
     # An integer after `value` or `total` is a count, not a loss.
-    parts = {f"{name}_loss": value for name, value in _parse_loss_pairs(_PART, line) if not value.is_integer()}
-    losses = {name: value for name, value in (parts | losses).items() if _is_loss_name(name)}
-    return LossReport(losses, _extract_progress_counters(_COUNTER.findall(line))) if losses else None
+    parts = [(start, name, value) for start, name, value in _find_values(_PART, line) if not value.is_integer()]
+    if not values and (split_list := _SPLIT_LIST.search(line)):
+        parts += [part for part in _find_values(_SPLIT_VALUE, line) if part[0] >= split_list.end()]
+    labels = [(match.start(), split_of(match[0])) for match in _SPLIT_LABEL.finditer(line)]
+
+    def curve_name(start: int, name: str) -> str:
+        return with_split(name, next((split for position, split in reversed(labels) if position < start), ""))
+
+    losses: dict[str, float] = {}
+    for start, name, value in values:
+        name = curve_name(start, name)
+        # Two unlabelled values with the same name are probably of different splits.
+        losses.setdefault(name if losses.get(name, value) == value else f"{name}_2", value)
+    for start, name, value in parts:
+        losses.setdefault(curve_name(start, f"{name}_loss"), value)
+    if not losses:
+        return None
+    return LossReport(losses, _find_printed_counters(line, min(start for start, _, _ in values + parts)))
 
 
-def _parse_loss_pairs(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
+def _find_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[int, str, float]]:
+    """Yield the position, name and value of each match."""
     for match in pattern.finditer(line):
         if (value := parse_loss_value(match["value"])) is not None:
-            yield normalize_name(match["name"]), value
+            yield match.start(), normalize_name(match["name"]), value
 
 
-def parse_row(row: Mapping[str, Any]) -> LossReport | None:
+def _counts_lost_games(name: str, value: float, match_results: Mapping[str, float]) -> bool:
+    """Return whether a value named `loss` is the number or share of lost games, given the wins and draws beside it."""
+    if name != "loss" or not match_results:
+        return False
+    total = value + sum(match_results.values())
+    return value.is_integer() or (len(match_results) > 1 and (abs(total - 1) < 0.02 or abs(total - 100) < 2))
+
+
+def _find_printed_counters(line: str, first_loss_at: int) -> dict[str, int]:
+    matches = list(_COUNTER.finditer(line))
+    counters = _extract_progress_counters((match["name"], match["value"].rstrip(",.'")) for match in matches)
+    if counters.keys() == {"epoch"} and (position := _POSITION.search(line, matches[0].end(), first_loss_at)):
+        counters |= _extract_progress_counters([("batch", position["value"])])
+    return counters
+
+
+def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
     """Extract the losses from a JSON Lines object or a table row, or return None if it has none.
 
-    The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported.
+    The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported. `split`
+    applies to losses for which neither the name nor a column such as `phase` identifies a data split.
     """
-    leaves = dict(_flatten_nested_values(row))
-    tag = row.get("tag")
-    if isinstance(tag, str) and "value" in leaves:
+    leaves = {name.strip().lower(): value for name, value in _flatten_nested_values(row)}
+    if _RUN_SUMMARY in leaves and leaves[_RUN_SUMMARY] != "":
+        return None
+    tag = next((leaves[key] for key in ("tag", "metric", "name") if isinstance(leaves.get(key), str)), None)
+    if tag and "value" in leaves:
         leaves[tag] = leaves.pop("value")
+    split = next(filter(None, (split_of(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split)
+    match_results = {
+        key: count
+        for key in ("win", "wins", "draw", "draws")
+        if (count := parse_loss_value(leaves.get(key))) is not None
+    }
     losses = {
-        normalize_name(name): value
+        with_split(normalize_name(name), split): value
         for name, raw_value in leaves.items()
-        if _LOSS_WORD.search(name) and _is_loss_name(name) and (value := parse_loss_value(raw_value)) is not None
+        if is_loss_name(name)
+        and (value := parse_loss_value(raw_value)) is not None
+        and not _counts_lost_games(name, value, match_results)
     }
     return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
 
@@ -96,35 +187,29 @@ def parse_pattern_groups(groups: Mapping[str, str | None]) -> LossReport | None:
 
 
 def _flatten_nested_values(
-    row: Mapping[str, Any], parent_name: str = "", depth: int = MAX_DEPTH
+    row: Mapping[str, Any], parent_name: str = "", split: str = "", depth: int = MAX_DEPTH
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the name and value of each leaf in nested objects. Leaves under `losses` get the suffix `_loss`."""
+    """Yield the name and value of each leaf in nested objects.
+
+    Leaves under `losses` get the suffix `_loss`, and losses under a key such as `val` get that split as a prefix.
+    """
     for name, value in row.items():
         if isinstance(value, Mapping):
             if depth and name != "total":  # In a progress line, `total` holds target values.
-                yield from _flatten_nested_values(value, name, depth - 1)
+                yield from _flatten_nested_values(value, name, split_of(name) or split, depth - 1)
         elif isinstance(name, str):
-            yield (f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name), value
+            leaf = f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name
+            yield with_split(leaf, split) if _LOSS_WORD.search(leaf) else leaf, value
 
 
 def _extract_progress_counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
     counters: dict[str, int] = {}
-    for name, text in pairs:
-        kind = next(
-            (counter for counter in COUNTERS if re.fullmatch(rf"(?:.*_)?{counter[:4]}[a-z]*", name.lower())), ""
-        )
-        if kind and (count := numbers.parse_count(str(text))) is not None:
-            counters.setdefault(kind, count)
+    # KataGo's validation rows have both `nsamp`, the size of the validation set, and `nsamp_train`.
+    for name, text in sorted(pairs, key=lambda pair: not pair[0].endswith("_train")):
+        match = _COUNTER_COLUMN.fullmatch(name.lower())
+        if match and not _NO_COUNTER_COLUMN.search(match[0]) and (count := numbers.parse_count(str(text))) is not None:
+            counters.setdefault(next(counter for counter in COUNTERS if counter.startswith(match[1])), count)
     return counters
-
-
-def _is_loss_name(name: str) -> bool:
-    return _NO_LOSS.search(name) is None
-
-
-def normalize_name(text: str) -> str:
-    """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
-    return re.sub(r"[\s-]+", "_", text.strip(" ./-").lower())[:MAX_NAME_CHARS]
 
 
 def parse_loss_value(value: object) -> float | None:
@@ -141,25 +226,3 @@ def parse_loss_value(value: object) -> float | None:
         return float(parsed.alternative or parsed.exact_value)
     except (ValueError, OverflowError):
         return None
-
-
-class StepCounter(Struct):
-    """Derives a nondecreasing step number from a program's counters, which may restart, for example in each epoch."""
-
-    #: The name of the tracked counter. Empty until the program reports a counter.
-    counter: str = ""
-    last: int = 0
-    #: The total number of steps before the counter last restarted.
-    before: int = 0
-
-    def next(self, counters: Mapping[str, int]) -> int:
-        """Return the step number for the next report."""
-        self.counter = self.counter or next((name for name in COUNTERS if name in counters), "")
-        if not self.counter:
-            self.last += 1
-        elif self.counter in counters:
-            counter_value = counters[self.counter]
-            if counter_value + self.before < self.last:
-                self.before = self.last
-            self.last = min(counter_value + self.before, MAX_COUNT)
-        return self.last

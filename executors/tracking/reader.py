@@ -10,11 +10,12 @@ from threading import Lock
 from msgspec import Struct
 
 from executors.tracking import tensorboard
+from executors.tracking.curve_names import base_name
 from executors.tracking.recorder import FOLDER, run_folder
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
 
-#: The maximum number of loss curves returned. Curves with more points are preferred.
+#: The maximum number of loss curves returned. Total losses are preferred, then curves with more points.
 MAX_CURVES = 8
 #: The number of event files whose points are cached, so that only newly appended data has to be read.
 MAX_CACHED_FILES = 16
@@ -72,8 +73,11 @@ def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[st
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
-    longest = sorted(by_name, key=lambda name: -len(by_name[name]))[:MAX_CURVES]
-    return {name: _build_curve(name, downsample(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
+    shown = sorted(by_name, key=lambda name: (base_name(name) not in ("loss", "total_loss"), -len(by_name[name])))
+    return {
+        name: _build_curve(name, downsample(by_name[name], max_points), points[0].at_s)
+        for name in sorted(shown[:MAX_CURVES])
+    }
 
 
 def downsample(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoint]:

@@ -3,8 +3,9 @@
     <data>/losses/<config>/<run>/events.out.tfevents.<seconds>.<job directory>
 
 Each work item has one run directory, and each start of its program adds an event file. Losses are read from
-`progress.jsonl`, from other JSON Lines, CSV and TSV files in the job directory or its out/, and from the program's
-output. Read offsets are saved in the job directory's `losses.json`, so that recording resumes after a node restart.
+`progress.jsonl`, from the trainer's metrics files (see `sources`), and from the program's output. Each curve is
+recorded from one source, and a file takes precedence over the output. Read offsets are saved in the job directory's
+`losses.json`, so that recording resumes after a node restart.
 
 Long runs are downsampled progressively: all of the first 512 reports are kept, then every second report of the next
 512, and so on.
@@ -16,9 +17,10 @@ import contextlib
 import csv
 import json
 import os
+import re
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Lock
 from typing import TypeVar
 
@@ -29,15 +31,19 @@ from msgspec import Struct
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir, id_to_file_name
 from executors.process import shim
+from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
 from executors.text import terminal
+from executors.tracking import curve_names, sources, tensorboard
 from executors.tracking import loss_parser as losses
-from executors.tracking import tensorboard
-from executors.tracking.loss_parser import LossReport, StepCounter
+from executors.tracking.loss_parser import LossReport
+from executors.tracking.sources import PROGRESS
+from executors.tracking.steps import StepCounter
 from executors.tracking.tensorboard import ScalarPoint
 from statemachine.errors import UNDECODABLE
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
+from statemachine.types import MAX_COUNT
 
 T = TypeVar("T")
 
@@ -47,10 +53,13 @@ DOWNSAMPLE_AFTER_REPORTS = 512
 READ_BYTES, MAX_BACKLOG_BYTES = 1024 * 1024, 8 * 1024 * 1024
 #: The maximum number of lines parsed from a source per poll.
 MAX_LINES_PER_POLL = 500
-#: The maximum number of metrics files read per job, and the maximum length of a table's header line.
-MAX_SOURCE_FILES, HEADER_BYTES = 16, 4096
-SOURCE_SUFFIXES = (".jsonl", ".csv", ".tsv")
-PROGRESS, OUTPUT_LOGS = "progress.jsonl", ("stdout.log", "stderr.log")
+#: The maximum number of records read from a trainer's event file per poll, and after the program has exited.
+MAX_EVENTS_PER_POLL, MAX_EVENTS_AT_EXIT = 10_000, 200_000
+#: The maximum length of a table's header line.
+HEADER_BYTES = 4096
+OUTPUT_LOGS = ("stdout.log", "stderr.log")
+#: Matches the text that differs between lines of one kind: numbers, padding and progress bars.
+_VARYING_TEXT = re.compile(r"(?:\de|[^A-Za-z,;\t])+")
 #: The number of training runs whose losses a node retains.
 MAX_RUNS = 200
 #: An event file that has not changed for this long is assumed to have no writer.
@@ -83,10 +92,14 @@ class _RecorderState(Struct):
     looked_at_s: float = 0.0
     read_to: dict[str, int] = {}
     steps: dict[str, StepCounter] = {}
-    #: The source chosen for each loss, so that a loss that is both printed and written to a file is recorded once.
+    #: The source chosen for each curve, by `curve_names.identity`, so that a loss is not recorded from two sources.
     sources: dict[str, str] = {}
     #: The number of reports seen for each set of loss names.
     reports: dict[str, int] = {}
+    #: The header line of each table when it was last read.
+    headers: dict[str, str] = {}
+    #: The number of times that the event file was replaced.
+    revision: int = 0
 
 
 class LossRecorder:
@@ -99,6 +112,8 @@ class LossRecorder:
         patterns = [regex.compile(text) for text in (template.progress, template.summary) if text] if template else []
         self._patterns = [pattern for pattern in patterns if any("loss" in name.lower() for name in pattern.groupindex)]
         self._skipped: dict[str, ScalarPoint] = {}
+        #: The identities of the curves whose recorded points are to be deleted, because they are being read again.
+        self._superseded: set[str] = set()
         self._state = _RecorderState()
         self._started = False
         self._lock = Lock()
@@ -123,9 +138,14 @@ class LossRecorder:
                 points += self._skipped.values()
                 self._skipped.clear()
             self._state.looked_at_s = now_s
+            if self._superseded:
+                self._delete_superseded_points(now_s)
             if points:
                 self._append_points(sorted(points, key=lambda point: point.at_s), now_s)
-                shim.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
+                self._save_state()
+
+    def _save_state(self) -> None:
+        shim.write_atomically(str(self._job_dir / STATE), msgspec.json.encode(self._state).decode())
 
     def _restore_saved_state(self) -> None:
         """Restore the state saved by a previous node process, and repair its event file."""
@@ -137,11 +157,7 @@ class LossRecorder:
     def _loss_source_files(self) -> Iterator[str]:
         """Yield the files that may contain losses, most precise source first."""
         yield PROGRESS
-        paths = (path for glob in ("*", "out/*", "out/*/*") for path in self._job_dir.glob(glob))
-        files = (
-            path for path in paths if path.suffix in SOURCE_SUFFIXES and path.name != PROGRESS and not path.is_symlink()
-        )
-        yield from sorted(str(path.relative_to(self._job_dir)) for path in islice(files, MAX_SOURCE_FILES))
+        yield from sources.find_metrics_files(self._job_dir)
         yield from OUTPUT_LOGS
 
     def _read_new_points(self, source: str, now_s: float, ended: bool) -> list[ScalarPoint]:
@@ -152,7 +168,7 @@ class LossRecorder:
         state, points = self._state, []
         since_s = state.looked_at_s or now_s
         for number, report in enumerate(reports, 1):
-            step = state.steps.setdefault(source, StepCounter()).next(report.counters)
+            step = self._step_of(source, report)
             point = ScalarPoint(step, since_s + (now_s - since_s) * number / len(reports), report.losses)
             names = ",".join(sorted(report.losses))
             report_count = state.reports.get(names, 0)
@@ -164,30 +180,55 @@ class LossRecorder:
                 points.append(point)
         return points
 
+    def _step_of(self, source: str, report: LossReport) -> int:
+        if sources.is_event_file(source):
+            return report.counters["step"]
+        # In a file, the rows of each split may have their own step numbers. Printed reports are in time order.
+        is_independent = report.counters and source not in (PROGRESS, *OUTPUT_LOGS)
+        split = curve_names.split_of(" ".join(report.losses)) if is_independent else ""
+        key = source if split in ("", curve_names.TRAIN) else f"{source}\n{split}"
+        return self._state.steps.setdefault(key, StepCounter()).next(report.counters, report.losses)
+
     def _deduplicate(self, source: str, report: LossReport) -> LossReport | None:
         """Remove the losses that are recorded from another source. Return None if no losses remain in the report."""
-        sources = self._state.sources
-        for name in report.losses:
-            if name not in sources or (sources[name] in OUTPUT_LOGS and source not in OUTPUT_LOGS):
-                sources[name] = source
-        owned_losses = {name: value for name, value in report.losses.items() if sources[name] == source}
+        # A trainer may continue a curve in a new event file of the same directory.
+        source = f"{Path(source).parent}/" if sources.is_event_file(source) else source
+        owners, owned_losses = self._state.sources, {}
+        for name, value in report.losses.items():
+            curve = curve_names.identity(name)
+            if owners.setdefault(curve, source) in OUTPUT_LOGS and source not in OUTPUT_LOGS:
+                self._supersede(curve)
+                owners[curve] = source
+            if owners[curve] == source:
+                owned_losses[name] = value
         return LossReport(owned_losses, report.counters) if owned_losses else None
+
+    def _supersede(self, curve: str) -> None:
+        """Mark a curve's recorded points for deletion, and restart its downsampling."""
+        self._superseded.add(curve)
+        for names in list(self._state.reports):
+            if curve in map(curve_names.identity, names.split(",")):
+                del self._state.reports[names]
+                self._skipped.pop(names, None)
 
     # Reading
 
     def _read_loss_reports(self, source: str, ended: bool) -> Iterator[LossReport]:
+        split = curve_names.split_of_file(source)
+        if sources.is_event_file(source):
+            yield from self._read_event_file(source, split, ended)
+            return
+        header = self._read_table_header(source) if sources.is_table(source) else ""
         data = self._read_new_output(source, ended)
         if not data:
             return
         if source in OUTPUT_LOGS:
-            lines = [line for line in terminal.lines(data.decode("utf-8", "replace")) if self._may_contain_loss(line)]
-            reports = map(self._parse_printed_line, _sample_lines(lines))
-        elif source.endswith(".jsonl"):
-            reports = map(
-                _parse_json_line, _sample_lines([line for line in data.splitlines() if b"loss" in line.lower()])
-            )
+            lines = losses.join_blocks(terminal.lines(data.decode("utf-8", "replace")))
+            reports = map(self._parse_printed_line, _sample_lines(list(filter(self._may_contain_loss, lines))))
         else:
-            reports = map(losses.parse_row, self._parse_row_reports(source, data))
+            rows = data.decode("utf-8-sig", "replace").splitlines()
+            parsed_rows = _parse_table_rows(header, rows) if sources.is_table(source) else _parse_json_rows(rows)
+            reports = (losses.parse_row(row, split) for row in parsed_rows)
         yield from filter(None, reports)
 
     def _may_contain_loss(self, line: str) -> bool:
@@ -204,17 +245,42 @@ class LossRecorder:
                 return report
         return losses.parse_line(line)
 
-    def _parse_row_reports(self, source: str, data: bytes) -> Iterator[dict[str, str]]:
-        with (self._job_dir / source).open("rb") as file:
-            header = file.readline(HEADER_BYTES).decode("utf-8-sig", "replace").strip()
-        if not losses.mentions_loss(header):
+    def _read_event_file(self, source: str, split: str, ended: bool) -> Iterator[LossReport]:
+        try:
+            with (self._job_dir / source).open("rb") as file:
+                file.seek(self._state.read_to.get(source, 0))
+                points = tensorboard.read_loss_points(file, MAX_EVENTS_AT_EXIT if ended else MAX_EVENTS_PER_POLL)
+                self._state.read_to[source] = file.tell()
+        except OSError:
             return
-        delimiter = next((delimiter for delimiter in "\t;" if delimiter in header), ",")
-        names = next(csv.reader([header], delimiter=delimiter))
-        lines = data.decode("utf-8", "replace").splitlines()
-        for line in _sample_lines([line for line in lines if line.strip() != header]):
-            with contextlib.suppress(csv.Error):
-                yield from (dict(zip(names, row, strict=False)) for row in csv.reader([line], delimiter=delimiter))
+        for point in points:
+            values = {
+                curve_names.with_split(curve_names.normalize_name(tag), split): value
+                for tag, value in point.values.items()
+                if curve_names.is_loss_name(tag)
+            }
+            if values and point.step <= MAX_COUNT:
+                yield LossReport(values, {"step": point.step})
+
+    def _read_table_header(self, source: str) -> str:
+        """Return a table's header line. If the table was rewritten, start reading it again from the beginning.
+
+        Lightning rewrites its table whenever a new column appears, such as the first validation loss.
+        """
+        state = self._state
+        try:
+            with (self._job_dir / source).open("rb") as file:
+                header = file.readline(HEADER_BYTES).decode("utf-8-sig", "replace").strip()
+                size = os.fstat(file.fileno()).st_size
+        except OSError:
+            return ""
+        if state.headers.get(source, header) != header or size < state.read_to.get(source, 0):
+            state.read_to[source] = 0
+            state.steps = {key: steps for key, steps in state.steps.items() if key.partition("\n")[0] != source}
+            for curve in [curve for curve, owner in state.sources.items() if owner == source]:
+                self._supersede(curve)
+        state.headers[source] = header
+        return header
 
     def _read_new_output(self, source: str, ended: bool) -> bytes:
         """Return the complete lines added since the last poll. After the program exits, a partial line is included."""
@@ -225,7 +291,8 @@ class LossRecorder:
                 if size < offset:
                     offset = 0 if source not in OUTPUT_LOGS else size  # An oversized log was cut in half.
                 if size - offset > MAX_BACKLOG_BYTES or (ended and size - offset > READ_BYTES):
-                    offset = size - READ_BYTES
+                    file.seek(size - READ_BYTES)
+                    offset = size - READ_BYTES + file.read(HEADER_BYTES).find(b"\n") + 1  # Skip the partial line.
                 file.seek(offset)
                 data = file.read(READ_BYTES)
         except OSError:
@@ -236,6 +303,21 @@ class LossRecorder:
         return data
 
     # Writing
+
+    def _delete_superseded_points(self, now_s: float) -> None:
+        """Replace the event file by a copy without the superseded curves. The name changes so that readers notice."""
+        state, old_file = self._state, self._run / self._state.file
+        if old_file.is_file():
+            points = []
+            for point in tensorboard.decode_points(old_file.read_bytes())[0]:
+                names = [name for name in point.values if curve_names.identity(name) not in self._superseded]
+                points += [point._replace(values={name: point.values[name] for name in names})] if names else []
+            name = f"events.out.tfevents.{int(now_s)}.{self._job_dir.name}.r{state.revision + 1}"
+            write_atomically(self._run / name, tensorboard.file_header(now_s) + tensorboard.encode_points(points))
+            state.file, state.revision = name, state.revision + 1
+            self._save_state()
+            old_file.unlink()
+        self._superseded.clear()
 
     def _append_points(self, points: Sequence[ScalarPoint], now_s: float) -> None:
         """Append points to the event file, rolling back the write if it fails. Raises OSError."""
@@ -255,15 +337,48 @@ class LossRecorder:
                 raise
 
 
-def _parse_json_line(line: bytes) -> LossReport | None:
-    try:
-        row = json.loads(line)
-    except (ValueError, RecursionError):
-        return None
-    return losses.parse_row(row) if isinstance(row, dict) else None
+def find_curve_names(job_dir: Path, template: Template | None) -> list[str]:
+    """Return the names of the loss curves of a finished program that no node has recorded, such as a trial run."""
+    with TemporaryDirectory(prefix="ringrift-losses-") as folder:
+        run = run_folder(Path(folder), "", "trial")
+        LossRecorder(job_dir, run, template).look(0.0, ended=True)
+        points = [point for file in run.glob("*") for point in tensorboard.decode_points(file.read_bytes())[0]]
+    (job_dir / STATE).unlink(missing_ok=True)
+    return sorted({name for point in points for name in point.values})
 
 
-def _sample_lines(lines: Sequence[T], max_lines: int = MAX_LINES_PER_POLL) -> Sequence[T]:
+def _parse_json_rows(lines: Sequence[str]) -> Iterator[dict[str, object]]:
+    for line in _sample_lines([line for line in lines if losses.mentions_loss(line)]):
+        with contextlib.suppress(ValueError, RecursionError):
+            if isinstance(row := json.loads(line), dict):
+                yield row
+
+
+def _parse_table_rows(header: str, lines: Sequence[str]) -> Iterator[dict[str, str]]:
+    if not losses.mentions_loss(header) and "value" not in header.lower():
+        return
+    delimiter = next((delimiter for delimiter in "\t;" if delimiter in header), ",")
+    with contextlib.suppress(csv.Error):
+        names = next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))
+        for line in _sample_lines([line for line in lines if line.strip() != header]):
+            with contextlib.suppress(csv.Error):
+                row = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])
+                yield dict(zip(names, row, strict=False))
+
+
+def _sample_lines(lines: Sequence[str]) -> Sequence[str]:
+    """Sample each kind of line separately, so that rare lines such as validation results are kept."""
+    if len(lines) <= MAX_LINES_PER_POLL:
+        return lines
+    kinds: dict[str, list[int]] = {}
+    for number, line in enumerate(lines):
+        kinds.setdefault(_VARYING_TEXT.sub("#", line), []).append(number)
+    share = max(MAX_LINES_PER_POLL // len(kinds), 1)
+    sample = sorted(number for numbers in kinds.values() for number in _sample_evenly(numbers, share))
+    return [lines[number] for number in _sample_evenly(sample, MAX_LINES_PER_POLL)]
+
+
+def _sample_evenly(lines: Sequence[T], max_lines: int) -> Sequence[T]:
     """Return an evenly spaced sample of limited size from `lines`, always including the last line."""
     if len(lines) <= max_lines:
         return lines

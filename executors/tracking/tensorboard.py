@@ -10,11 +10,12 @@ corrupt records. `repair_file` removes them, because TensorBoard stops reading a
 from __future__ import annotations
 
 import math
+import os
 import re
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from executors.storage.durable_files import write_atomically
 
@@ -32,7 +33,11 @@ _VARINT, _DOUBLE, _BYTES, _FLOAT = 0, 1, 2, 5
 #: Field numbers in the Event, Summary and Summary.Value messages.
 _AT, _STEP, _VERSION, _SUMMARY = 1, 2, 3, 5
 _VALUE = 1
-_TAG, _NUMBER = 1, 2
+_TAG, _NUMBER, _TENSOR = 1, 2, 8
+#: Field numbers in the TensorProto message, in which TensorFlow 2 stores scalars.
+_DATA_TYPE, _CONTENT, _FLOATS, _DOUBLES = 1, 4, 5, 6
+#: The `struct` formats of the tensor data types DT_FLOAT and DT_DOUBLE.
+_TENSOR_FORMATS = {1: "<f", 2: "<d"}
 
 
 class ScalarPoint(NamedTuple):
@@ -61,6 +66,30 @@ def decode_points(data: bytes) -> tuple[list[ScalarPoint], int]:
         if (point := _decode_point(record)) is not None:
             points.append(point)
     return points, end
+
+
+def read_loss_points(file: BinaryIO, max_records: int) -> list[ScalarPoint]:
+    """Read the points that mention a loss from a trainer's event file, starting at the current position.
+
+    The file is left at the first unread record. Large records, such as images, are skipped without reading them.
+    """
+    points, offset, size = [], file.tell(), os.fstat(file.fileno()).st_size
+    for _ in range(max_records):
+        head = file.read(_HEAD.size)
+        if len(head) < _HEAD.size:
+            break
+        length, length_checksum = _HEAD.unpack(head)
+        end = offset + _HEAD.size + length + _CHECK.size
+        if end > size or masked_crc32c(head[:8]) != length_checksum:
+            break
+        data = file.read(length + _CHECK.size) if length <= MAX_RECORD_BYTES else b""
+        record = data[:length]
+        is_valid_loss = b"loss" in record.lower() and _CHECK.pack(masked_crc32c(record)) == data[length:]
+        if is_valid_loss and (point := _decode_point(record)) is not None:
+            points.append(point)
+        offset = file.seek(end)
+    file.seek(offset)
+    return points
 
 
 def repair_file(path: Path) -> bool:
@@ -186,11 +215,23 @@ def _decode_point(event: bytes) -> ScalarPoint | None:
             parts = dict(_iter_protobuf_fields(value))
             if _TAG in parts and _NUMBER in parts:
                 values[parts[_TAG].decode()] = struct.unpack("<f", parts[_NUMBER])[0]
+            elif _TAG in parts and (scalar := _decode_scalar_tensor(parts.get(_TENSOR, b""))) is not None:
+                values[parts[_TAG].decode()] = scalar
         at_s = struct.unpack("<d", fields[_AT])[0] if _AT in fields else 0.0
         step = int.from_bytes(fields.get(_STEP, b""), "little")
     except (ValueError, IndexError, struct.error):
         return None  # The event was written by another program or release.
     return ScalarPoint(step, at_s, values) if values else None
+
+
+def _decode_scalar_tensor(tensor: bytes) -> float | None:
+    """Return the value of a tensor that holds one floating-point number, or None for any other tensor."""
+    fields = dict(_iter_protobuf_fields(tensor))
+    number_format = _TENSOR_FORMATS.get(int.from_bytes(fields.get(_DATA_TYPE, b""), "little"))
+    data = fields.get(_CONTENT) or fields.get(_FLOATS) or fields.get(_DOUBLES) or b""
+    if number_format is None or len(data) != struct.calcsize(number_format):
+        return None
+    return float(struct.unpack(number_format, data)[0])
 
 
 def _iter_protobuf_fields(message: bytes) -> Iterator[tuple[int, bytes]]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import random
 import time
 
 import pytest
 
 from executors.tracking import loss_parser
-from executors.tracking.loss_parser import LossReport, StepCounter
+from executors.tracking.loss_parser import LossReport
+from executors.tracking.steps import StepCounter
 
 
 @pytest.mark.parametrize(
@@ -35,6 +37,33 @@ from executors.tracking.loss_parser import LossReport, StepCounter
             {"iteration": 100},
         ),
         ("loss=1,234", {"loss": 1.234}, {}),
+        ("epoch 3, loss: 2.345, acc: 0.5", {"loss": 2.345}, {"epoch": 3}),
+        ("The loss is 12.345.", {"loss": 12.345}, {}),
+        ("{'loss': '0.8809', 'grad_norm': '1.699', 'epoch': '0.4'}", {"loss": 0.8809}, {}),
+        ("{'eval_loss': '2.345', 'epoch': '2'}", {"eval_loss": 2.345}, {"epoch": 2}),
+        (
+            "Epoch 1 | Train: loss 0.50 acc 0.5 | Val: loss 0.90 acc 0.4",
+            {"loss": 0.5, "val_loss": 0.9},
+            {"epoch": 1},
+        ),
+        (
+            "train loss 0.5 (policy 0.3) val loss 0.9 (policy 0.6)",
+            {"train_loss": 0.5, "policy_loss": 0.3, "val_loss": 0.9, "val_policy_loss": 0.6},
+            {},
+        ),
+        ("{'train': {'loss': 0.5}, 'val': {'loss': 0.9}}", {"loss": 0.5, "val_loss": 0.9}, {}),
+        ("loss: train 0.5, val 0.9", {"train_loss": 0.5, "val_loss": 0.9}, {}),
+        ("loss (train): 0.5, loss (val): 0.9", {"loss_train": 0.5, "loss_val": 0.9}, {}),
+        ("loss 0.5 | loss 0.9", {"loss": 0.5, "loss_2": 0.9}, {}),
+        ("Test set: Average loss: 0.04, Accuracy: 98/100", {"test_average_loss": 0.04}, {}),
+        ("/data/test/run.py test=0 loss 0.5 win 0.5", {"loss": 0.5}, {}),
+        ("epoch 2 loss 0.50 samples/s 5120 time/step 12 ms", {"loss": 0.5}, {"epoch": 2}),
+        ("Train Epoch: 1 [100/2000 (5%)] Loss: 2.9", {"loss": 2.9}, {"epoch": 1, "batch": 100}),
+        (
+            "step 100, policy=2.1 mse=0.21 reg=0.1 total=3.05",
+            {"policy_loss": 2.1, "mse_loss": 0.21, "total_loss": 3.05},
+            {"step": 100},
+        ),
     ],
 )
 def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
@@ -50,6 +79,11 @@ def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, flo
         "no loss yet",
         "loss 5%",
         "lossless 5",
+        "loss 5.25%",
+        "arena: win: 7, loss: 3, draw: 0",
+        "win 0.55 draw 0.05 loss 0.40",
+        "virtual_loss=3 win/loss 1.5 loss_rate 0.4",
+        "{'train_runtime': '1.5', 'train_loss': '0.7', 'epoch': '2'}",
         "policy 0.3 value 0.2",
         "",
     ],
@@ -65,6 +99,8 @@ def test_other_lines_have_none(line: str) -> None:
             '{"counts": {"steps": 5}, "total": {"steps": 9}, "metrics": {"loss": "0.5", "constant_loss": "2"}}',
             {"loss": 0.5},
         ),
+        ('{"step": 5, "train": {"loss": 0.5}, "val": {"loss": 0.9}}', {"loss": 0.5, "val_loss": 0.9}),
+        ('{"time_per_step": 12, "loss_step": 2, "step": 5, "Phase": "Validation"}', {"val_loss_step": 2.0}),
         ('{"tag": "loss/policy", "value": 0.3, "step": 5}', {"loss/policy": 0.3}),
         ('{"losses": {"policy": 0.3, "total": 1}, "step": "5"}', {"policy_loss": 0.3, "total_loss": 1.0}),
         (
@@ -75,6 +111,16 @@ def test_other_lines_have_none(line: str) -> None:
 )
 def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
     assert loss_parser.parse_row(json.loads(row)) == LossReport(found, {"step": 5})
+
+
+def test_every_number_is_read_before_any_punctuation() -> None:
+    generator = random.Random(1)
+    for _ in range(500):
+        text = (
+            f"{generator.uniform(0, 10 ** generator.randrange(5)):.{generator.randrange(1, 6)}{generator.choice('fe')}}"
+        )
+        line = f"loss: {text}{generator.choice([', acc 1', '. Done', ';', ')', ' |', ''])}"
+        assert loss_parser.parse_line(line) == LossReport({"loss": float(text)}, {}), line
 
 
 def test_steps_only_grow() -> None:

@@ -92,7 +92,7 @@ def test_restarted_node_repairs_and_continues_the_loss_file(folder: Path) -> Non
 
 
 def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -> None:
-    add(folder / "stdout.log", "loss 0.9\n")
+    add(folder / "stdout.log", "policy_loss 0.9\n")
     add(folder / "out" / "history.csv", "epoch;train_loss;accuracy\n1;0,5;0,3\n")
     add(folder / "out" / "metrics.jsonl", '{"step": 1, "value_loss": 0.25}\nnonsense loss\n[]\n')
     add(folder / "out" / "games.csv", "white,black\n1,0\n")
@@ -103,7 +103,7 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
     one.look(1003)
     found = build_loss_curves(LossFileReader(folder.parents[1]).points(CONFIG, WORK), 10)
     assert {name: curve.values for name, curve in found.items()} == {
-        "loss": [0.9],
+        "policy_loss": [0.9],
         "train_loss": [0.5, 0.25],
         "value_loss": [0.25],
     }

@@ -1,0 +1,60 @@
+"""Names of loss curves, and the data split (training, validation or test) that a name refers to."""
+
+from __future__ import annotations
+
+import re
+from pathlib import PurePosixPath
+
+#: The maximum length of a curve name.
+MAX_NAME_CHARS = 64
+#: A regular expression for the words that identify a data split.
+SPLIT_WORDS = r"train(?:ing)?|val(?:id(?:ation|ating|ate)?)?|eval(?:uation|uating)?|test(?:ing)?"
+TRAIN = "train"
+_SPLITS = (TRAIN, "val", "eval", "test")
+_SPLIT_WORD = re.compile(rf"(?<![a-z])(?:{SPLIT_WORDS})(?=loss|[^a-z]|$)", re.IGNORECASE)
+#: Names that are not loss curves: settings, match results, the baseline loss of a constant prediction, and the mean
+#: over the whole run that the Hugging Face Trainer logs at the end.
+_NO_LOSS = re.compile(
+    r"losses(?!/)|loss[_./-]?(?:weight|w$|scal|coef|fact|fn|func|type|rat[ei]|thresh|clip)|^constant"
+    r"|virtual[_ ]?loss|wins?/loss|^train/train_loss$",
+    re.IGNORECASE,
+)
+
+
+def normalize_name(text: str) -> str:
+    """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
+    return re.sub(r"[\s()\[\]-]+", "_", text.strip(" ./-()[]").lower())[:MAX_NAME_CHARS]
+
+
+def is_loss_name(name: str) -> bool:
+    return "loss" in name.lower() and _NO_LOSS.search(name) is None
+
+
+def split_of(text: str) -> str:
+    """Return the split that a name or label mentions (train, val, eval or test), or "" unless there is exactly one."""
+    splits = {split for word in _SPLIT_WORD.findall(text) for split in _SPLITS if word.lower().startswith(split)}
+    return splits.pop() if len(splits) == 1 else ""
+
+
+def split_of_file(path: str) -> str:
+    """Return the split that a metrics file's path identifies, as in metrics_val.json or logs/validation/."""
+    file = PurePosixPath(path)
+    # Other directory names, and the names of event files, often contain the name of a host or an experiment.
+    labels = [part for part in file.parent.parts if _SPLIT_WORD.fullmatch(part) or "loss" in part.lower()]
+    labels += [] if "tfevents" in file.name else [file.stem]
+    return next(filter(None, map(split_of, reversed(labels))), "")
+
+
+def with_split(name: str, split: str) -> str:
+    """Prefix a curve name with a split, unless the name has its own. Training losses need no prefix."""
+    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not split_of(name) else name
+
+
+def base_name(name: str) -> str:
+    """Return a curve name without its split, such as `loss` for `Loss/train` and for `val_loss`."""
+    return re.sub(r"[_./]+", "_", _SPLIT_WORD.sub("", name)).strip("_")
+
+
+def identity(name: str) -> str:
+    """Return a key that is equal for all spellings of a curve. A loss without a split counts as a training loss."""
+    return f"{split_of(name) or TRAIN}:{base_name(name)}"

@@ -1,0 +1,74 @@
+"""Finds the files in a job directory to which a trainer may write its metrics."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+
+PROGRESS = "progress.jsonl"
+#: The maximum number of metrics files read per job.
+MAX_FILES = 16
+#: The maximum number of directory entries examined in each of the searched directories, including subdirectories.
+MAX_ENTRIES = 2_000
+#: The directories of a job that are searched completely.
+OUTPUT_DIRECTORIES = ("out", "checkpoint", "state")
+#: A working directory can hold a whole source tree, so only the subdirectories that trainers commonly use are searched.
+_LOG_DIRECTORY = re.compile(r"runs|.*logs?|tb|tensorboard|outputs?|results|.*trainer.*", re.IGNORECASE)
+_METRICS_NAME = re.compile(r"tfevents|metric|loss|history|(?<![a-z])logs?(?![a-z])", re.IGNORECASE)
+
+
+def is_event_file(path: str) -> bool:
+    return "tfevents" in Path(path).name
+
+
+def is_table(path: str) -> bool:
+    return path.endswith((".csv", ".tsv"))
+
+
+def find_metrics_files(job_dir: Path) -> list[str]:
+    """Return the relative paths of the metrics files that the job's program has written, likeliest names first."""
+    try:
+        started_ns = (job_dir / "order.json").stat().st_mtime_ns
+    except OSError:
+        started_ns = 0
+    entries = [entry for name in OUTPUT_DIRECTORIES for entry in islice(_walk(job_dir / name), MAX_ENTRIES)]
+    for working_directory in (job_dir, job_dir / "tree"):
+        for entry in islice(_list_directory(working_directory), MAX_ENTRIES):
+            is_log_directory = _LOG_DIRECTORY.fullmatch(entry.name) and entry.is_dir(follow_symlinks=False)
+            entries += islice(_walk(Path(entry.path)), MAX_ENTRIES) if is_log_directory else [entry]
+    paths = []
+    for entry in filter(_has_metrics_format, entries):
+        path = os.path.relpath(entry.path, job_dir)
+        with contextlib.suppress(OSError):
+            # Older files came with the code, the checkpoint or the training state, and describe other runs.
+            is_new = path.startswith("out/") or entry.stat().st_mtime_ns > started_ns
+            if is_new and path not in (PROGRESS, "losses.json") and entry.is_file(follow_symlinks=False):
+                paths.append(path)
+    return sorted(paths, key=lambda path: (not _METRICS_NAME.search(Path(path).name), path))[:MAX_FILES]
+
+
+def _has_metrics_format(entry: os.DirEntry[str]) -> bool:
+    name = entry.name
+    if name.endswith(".json"):  # Most JSON files are configurations or models.
+        return _METRICS_NAME.search(name) is not None
+    return name.endswith(".jsonl") or is_table(name) or is_event_file(name)
+
+
+def _walk(root: Path) -> Iterator[os.DirEntry[str]]:
+    """Yield the entries below a directory, breadth first, without following links to subdirectories."""
+    directories = deque([root])
+    while directories:
+        for entry in _list_directory(directories.popleft()):
+            if entry.is_dir(follow_symlinks=False):
+                directories.append(Path(entry.path))
+            yield entry
+
+
+def _list_directory(directory: Path) -> Iterator[os.DirEntry[str]]:
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
+        yield from entries

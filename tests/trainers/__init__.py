@@ -1,0 +1,1 @@
+"""Checks the loss curves against real trainers; see `make trainers`."""
