@@ -1,32 +1,36 @@
 """Inspects game files for import: counts the games of a config, and determines which games to skip.
 
-The config's self-play template specifies how files are counted. If it has no rule for a format, the defaults are the
-rows of the `games` table, the lines of a JSON Lines file, or the games in a built-in workload's NPZ shard.
+The config's self-play template specifies the format of its files and how they are counted. A file of another format is
+rejected, because the training program could not read it. If the template has no output rules, the defaults are the rows
+of the `games` table, the lines of a JSON Lines file, or the games in a built-in workload's NPZ shard.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import shutil
 import sqlite3
 import zipfile
 import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
 from executors.game_records import counting as file_counts
-from executors.game_records import duplicates
+from executors.game_records import duplicates, formats
 from executors.game_records.duplicates import quote_identifier
+from executors.game_records.earlier_imports import ImportedFile, delete_imported_rows, find_imported_prefix
+from executors.game_records.formats import Format, GameImportError
 from executors.jobs.templates import parse_config_key
 from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
-from statemachine.types import Output
+from statemachine.types import MAX_COUNT, Output
 
 #: Reasons for skipping a game. These strings are keys in the CLI's JSON output.
 SKIP_OTHER_CONFIG, SKIP_DUPLICATE, SKIP_NO_MOVES, SKIP_UNREADABLE = (
@@ -35,14 +39,10 @@ SKIP_OTHER_CONFIG, SKIP_DUPLICATE, SKIP_NO_MOVES, SKIP_UNREADABLE = (
     "without moves",
     "unreadable",
 )
-#: Number of bytes to read from the start of a file to detect its format.
-HEAD_BYTES = 4096
+SKIP_IMPORTED = "already added"
 #: Location of a game's moves in RingRift databases and JSON Lines files.
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
-
-
-class GameImportError(Exception):
-    """A file cannot be imported. The message gives the reason and has no final period."""
+_ONE_GAME_PER_LINE = "write one game per line, for example with `jq -c '.[]'` for an array or `jq -c .` for objects"
 
 
 class UnknownFormatError(GameImportError):
@@ -53,64 +53,143 @@ class UnknownFormatError(GameImportError):
 class GameFile:
     """The result of inspecting a game file.
 
-    `path` is the file to upload. It is a copy if lines were filtered or a write-ahead log had to be merged.
+    `path` is the file to upload. It is a copy if the file was decompressed, filtered or merged with a write-ahead log.
     """
 
     path: Path
     games: int
     left_out: Mapping[str, int]
+    #: The name under which the file is stored. Its extension tells the training program the format.
+    name: str = field(default="", compare=False)
 
 
-def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes], folder: Path) -> GameFile:
-    """Count the games of a config in a file, without modifying the file. Raises NoGames.
+def read(
+    path: Path,
+    config: str,
+    rules: Sequence[OutputRule],
+    seen: set[bytes],
+    folder: Path,
+    *,
+    declared_games: int = 0,
+    earlier: Sequence[ImportedFile] = (),
+    max_bytes: int = MAX_COUNT,
+    is_ringrift: bool = False,
+) -> GameFile:
+    """Count the games of a config in a file, without modifying the file. Raises GameImportError.
 
     `rules` are the template's output rules, and `seen` holds the digests of the games found so far. Any copy of the
-    file is written to `folder`.
+    file is written to `folder`. `declared_games` is used if the games cannot be counted, and must otherwise be 0 or
+    agree with the count. Games that are in one of the `earlier` imports are skipped.
     """
+    rules = [rule for rule in rules if rule.kind == "games"]
     try:
-        with path.open("rb") as file:
-            head = file.read(HEAD_BYTES)
-        if not head.strip():
-            raise GameImportError("the file is empty")
-        kind = _detect_format(head)
-        rule = _select_output_rule(path, kind, rules)
-        if kind == "rows":
-            return _read_database(path, config, rule, seen, folder, logged=head[18] == 2)
-        if kind == "lines" and (rule is None or rule.count == "lines"):
-            return _read_jsonl(path, config, rule, seen, folder / path.name, text_files.detect_encoding(head))
-        if rule is not None:
-            return GameFile(path, file_counts.count_records(path, rule.count), {})
-        if kind == "npz" and (shard_info := inspect_npz_shard(path)):
-            shard_config, games = shard_info
-            return GameFile(
-                path,
-                games if shard_config == config else 0,
-                {} if shard_config == config else {SKIP_OTHER_CONFIG: games},
-            )
+        formats.check_size(path.stat().st_size, max_bytes)
+        if not any(_has_compressed_format(path, rule) for rule in rules):
+            path = formats.decompress(path, formats.read_head(path), folder, max_bytes)
+        head = formats.read_head(path)
+        if problem := formats.content_problem(head):
+            raise GameImportError(problem)
+        file_format = formats.detect_format(head)
+        rule = _select_output_rule(path.name, file_format, rules, is_ringrift=is_ringrift)
+        suffix = formats.rule_suffix(rule) if rule else ""
+        name = path.name if path.name.endswith(suffix) else path.stem + suffix
+        if file_format is Format.SQLITE:
+            same_name = [imported for imported in earlier if imported.name == name]
+            result = _read_database(path, config, rule, seen, folder, same_name, declared_games)
+        else:
+            result = _read_flat_file(path, file_format, config, rule, seen, folder, declared_games)
+            result = _skip_imported_prefix(result, folder, earlier, is_stream=_is_stream(name, file_format, rule))
     except (OSError, UnicodeError) as error:
         raise GameImportError(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.RecordCountError, sqlite3.Error) as error:
         raise GameImportError(f"cannot count the games: {error}") from error
-    raise UnknownFormatError("no output rule specifies how to count the games in this file")
+    total = result.games + sum(result.left_out.values())
+    if declared_games and not result.games <= declared_games <= total:
+        raise GameImportError(f"the file has {total} games, but --games specifies {declared_games}; omit --games")
+    return GameFile(result.path, result.games, result.left_out, name)
 
 
-def _detect_format(head: bytes) -> str:
-    """Return the count method for the file's format ("rows", "npz" or "lines"), or "" if it is unknown."""
-    if head.startswith(b"SQLite format 3\0"):
-        return "rows"
-    if head.startswith(b"PK"):
-        return "npz"
-    return "" if b"\0" in head and text_files.detect_encoding(head) == "utf-8" else "lines"
+def _has_compressed_format(path: Path, rule: OutputRule) -> bool:
+    """Return whether the self-play program writes compressed files like this one, which must stay compressed."""
+    suffix = path.suffix.lower()
+    return suffix in formats.COMPRESSED_SUFFIXES and formats.rule_suffix(rule) in (suffix, "") and not rule.count
 
 
-def _select_output_rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> OutputRule | None:
-    """Return the output rule for a file, preferring a rule that matches both its format and its name."""
+def _select_output_rule(
+    name: str, file_format: Format, rules: Sequence[OutputRule], *, is_ringrift: bool
+) -> OutputRule | None:
+    """Return the output rule for a file, or None if the defaults apply. Reject a file of another format."""
+    rule = formats.select_rule(name, file_format, rules)
+    if rule is not None:
+        return rule if rule.unit in ("", "games") else replace(rule, count=rule.counts.get("games", ""), distinct="")
+    # RingRift's export stage reads both of its formats, whichever the self-play template writes.
+    if not rules or (is_ringrift and file_format in (Format.SQLITE, Format.JSON)):
+        return None
+    patterns = " or ".join(rule.glob for rule in rules)
+    raise GameImportError(f"the file contains {file_format}, but the config's games are {patterns} files; convert it")
 
-    def fit(rule: OutputRule) -> tuple[bool, bool]:
-        return rule.count.partition(":")[0] == kind, PurePath(path.name).match(PurePath(rule.glob).name)
 
-    candidates = [rule for rule in rules if rule.kind == "games" and rule.count and any(fit(rule))]
-    return max(candidates, key=fit, default=None)
+def _count_method(rule: OutputRule | None) -> str:
+    return rule.count if rule else ""
+
+
+def _is_stream(name: str, file_format: Format, rule: OutputRule | None) -> bool:
+    """Return whether the end of a file is a valid file without its start."""
+    if file_format not in (Format.JSON, Format.TEXT) or name.endswith((".csv", ".tsv")):
+        return False
+    return _count_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
+
+
+def _read_flat_file(
+    path: Path,
+    file_format: Format,
+    config: str,
+    rule: OutputRule | None,
+    seen: set[bytes],
+    folder: Path,
+    declared_games: int,
+) -> GameFile:
+    """Count the games in any file other than a database."""
+    method, copy = _count_method(rule), folder / path.name
+    if method == "lines":
+        is_json = rule is not None and (formats.rule_format(rule) is Format.JSON or bool(rule.distinct))
+        return _read_lines(path, config, rule.distinct if rule else "", seen, copy, declared_games, is_json=is_json)
+    if method:
+        return GameFile(path, file_counts.count_records(path, method), {})
+    if file_format is Format.ZIP and (shard_info := inspect_npz_shard(path)):
+        shard_config, games = shard_info
+        return GameFile(path, games, {}) if shard_config == config else GameFile(path, 0, {SKIP_OTHER_CONFIG: games})
+    if file_format is Format.JSON and (rule is None or formats.rule_suffix(rule) != ".json"):
+        # Without a rule, a line is known to be a game only if it has moves. It might otherwise be a position.
+        result = _read_lines(path, config, MOVES["lines"], seen, copy, declared_games, is_json=True)
+        if result.games or not result.left_out.get(SKIP_NO_MOVES):
+            return result
+        path = _read_lines(path, config, "", seen, copy, declared_games, is_json=True).path
+    if not declared_games:
+        raise UnknownFormatError("no output rule specifies how to count the games in this file")
+    return GameFile(path, declared_games, {})
+
+
+def _skip_imported_prefix(
+    result: GameFile, folder: Path, earlier: Sequence[ImportedFile], *, is_stream: bool
+) -> GameFile:
+    """Remove the start of a file if it was imported before the file grew."""
+    parts = find_imported_prefix(result.path, earlier)
+    if not parts:
+        return result
+    offset, games = sum(part.size_bytes for part in parts), sum(part.games for part in parts)
+    if offset == result.path.stat().st_size:
+        raise GameImportError("the cluster already has this file")
+    if not is_stream or games >= result.games:
+        raise GameImportError(
+            f"the file starts with the {games} games that were added as {parts[0].name}; "
+            "remove those with `games remove`, or add a file with only the new games"
+        )
+    remainder = folder / f"{result.path.name}.new"
+    with result.path.open("rb") as source, remainder.open("wb") as output:
+        source.seek(offset)
+        shutil.copyfileobj(source, output)
+    return GameFile(remainder, result.games - games, {**result.left_out, SKIP_IMPORTED: games})
 
 
 def _config_field_values(config: str) -> dict[str, str]:
@@ -119,46 +198,60 @@ def _config_field_values(config: str) -> dict[str, str]:
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
 
 
-def _read_jsonl(
-    path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str
+def _read_lines(
+    path: Path, config: str, moves_key: str, seen: set[bytes], copy: Path, declared_games: int, *, is_json: bool
 ) -> GameFile:
-    """Write the accepted lines to `copy`. If the rule does not locate the moves, lines may have any format."""
+    """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves."""
     expected_fields = _config_field_values(config)
-    strict = rule is None or bool(rule.distinct)
-    moves_key = rule.distinct if rule else MOVES["lines"]
+    encoding = text_files.detect_encoding(formats.read_head(path))
     games, skipped = 0, Counter[str]()
     with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
-        for line in filter(str.strip, source):
-            skip_reason = _skip_reason(_parse_object(line), expected_fields, moves_key, seen, strict=strict)
+        # Joining files can leave a byte order mark at the start of any line.
+        lines = filter(str.strip, (line.lstrip("\ufeff") for line in source))
+        for line in lines:
+            game = _parse_game(line)
+            if is_json and not games and not skipped:
+                _reject_json_document(path, line, game, declared_games)
+            if game is None:
+                skip_reason = SKIP_UNREADABLE if is_json else ""
+            else:
+                skip_reason = _skip_reason(game if isinstance(game, dict) else {}, expected_fields, moves_key, seen)
             if skip_reason:
                 skipped[skip_reason] += 1
             else:
                 games += 1
                 output.write(line.rstrip("\n") + "\n")
+    if 2 * skipped[SKIP_UNREADABLE] > games + skipped.total():
+        raise GameImportError(f"most lines are not valid JSON; {_ONE_GAME_PER_LINE}")
     return GameFile(copy, games, skipped)
 
 
-def _parse_object(line: str) -> dict[str, Any] | None:
+def _reject_json_document(path: Path, first_line: str, value: object, declared_games: int) -> None:
+    """Reject an indented JSON document, and a file whose only line is an array of objects."""
+    if first_line.strip() in ("[", "{"):
+        raise GameImportError(f"the file is an indented JSON document; {_ONE_GAME_PER_LINE}")
+    is_object_array = isinstance(value, list) and bool(value) and all(isinstance(item, dict) for item in value)
+    if is_object_array and declared_games != 1 and file_counts.count_lines(path) <= 1:
+        raise GameImportError(f"the file is one JSON array; {_ONE_GAME_PER_LINE}, or pass --games 1 if it is one game")
+
+
+def _parse_game(line: str) -> dict[str, Any] | list[Any] | None:
     try:
         value = json.loads(line)
     except (ValueError, RecursionError):
         return None
-    return value if isinstance(value, dict) else None
+    return value if value and isinstance(value, dict | list) else None
 
 
-def _skip_reason(
-    game: dict[str, Any] | None,
-    expected_fields: Mapping[str, str],
-    moves_key: str,
-    seen: set[bytes],
-    *,
-    strict: bool,
-) -> str:
-    if game is None:
-        return SKIP_UNREADABLE if strict else ""
-    if any(str(game.get(name, value)).lower() != value for name, value in expected_fields.items()):
+def _field_text(value: object) -> str:
+    """Return a field's value for comparison. Table tools export the integer 2 as 2.0."""
+    return str(value).strip().lower().removesuffix(".0")
+
+
+def _skip_reason(game: dict[str, Any], expected_fields: Mapping[str, str], moves_key: str, seen: set[bytes]) -> str:
+    if any(_field_text(game.get(name, value)) != value for name, value in expected_fields.items()):
         return SKIP_OTHER_CONFIG
-    if not strict:
+    if not moves_key:
         return ""
     if not game.get(moves_key):
         return SKIP_NO_MOVES
@@ -172,19 +265,56 @@ def _skip_reason(
     return ""
 
 
+def _copy_database(path: Path, copy: Path) -> None:
+    """Copy a database together with the newest games in its write-ahead log, without creating files beside it."""
+    path = path.resolve()
+    wal, index = (path.with_name(f"{path.name}-{suffix}") for suffix in ("wal", "shm"))
+    if index.exists() or not _is_in_wal_mode(path):
+        with (
+            contextlib.closing(_open_read_only(path)) as source,
+            contextlib.closing(sqlite3.connect(copy)) as target,
+        ):
+            source.backup(target)
+    else:  # No program has the database open. Opening it would create the two files, and fail on a read-only mount.
+        shutil.copyfile(path, copy)
+        if wal.exists():
+            shutil.copyfile(wal, copy.with_name(f"{copy.name}-wal"))
+    with contextlib.closing(sqlite3.connect(copy)) as database:
+        database.execute("PRAGMA journal_mode=DELETE")
+
+
+def _is_in_wal_mode(path: Path) -> bool:
+    return formats.read_head(path)[18:19] == b"\2"
+
+
+def _open_read_only(path: Path) -> sqlite3.Connection:
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)
+
+
 def _read_database(
-    path: Path, config: str, rule: OutputRule | None, seen: set[bytes], folder: Path, *, logged: bool
+    path: Path,
+    config: str,
+    rule: OutputRule | None,
+    seen: set[bytes],
+    folder: Path,
+    earlier: Sequence[ImportedFile],
+    declared_games: int,
 ) -> GameFile:
-    """Count the games in a database. A database in WAL mode is copied, because its newest games may be in the log."""
-    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)) as database:
-        if logged:
-            path = folder / path.name
-            with contextlib.closing(sqlite3.connect(path)) as copy:
-                database.backup(copy)
-                copy.execute("PRAGMA journal_mode=DELETE")
+    """Count the games in a database, without those of its `earlier` versions."""
+    table, _, condition = (_count_method(rule).removeprefix("rows:") or "games").partition(":")
+    if earlier or _is_in_wal_mode(path):
+        _copy_database(path, folder / path.name)
+        path = folder / path.name
+    imported_games = 0
+    for imported in earlier:
+        imported.download(earlier_path := folder / f"{path.name}.earlier")
+        with contextlib.closing(sqlite3.connect(path)) as copy:
+            imported_games += delete_imported_rows(copy, table, earlier_path)
+    with contextlib.closing(_open_read_only(path)) as database:
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
-        table, _, condition = (rule.count.removeprefix("rows:") if rule else "games").partition(":")
         if table not in tables:
+            if declared_games and not _count_method(rule):
+                return GameFile(path, declared_games, {})
             raise GameImportError(
                 f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})"
             )
@@ -198,8 +328,8 @@ def _read_database(
             database.execute(f"SELECT count(*) {clause}").fetchone()
             for clause in (f"FROM {quote_identifier(table)}", from_clause)
         )
-        skipped = {SKIP_OTHER_CONFIG: total - games}
-        moves_location = rule.distinct if rule else MOVES["rows"]
+        skipped = {SKIP_OTHER_CONFIG: total - games, SKIP_IMPORTED: imported_games}
+        moves_location = rule.distinct if rule and rule.count else MOVES["rows"]
         if moves_location and moves_location.partition(":")[0] in tables:
             game = moves_location.split(":")[1]
             game_query = f"SELECT {quote_identifier(game)} {from_clause}" if game in columns else ""
@@ -213,7 +343,7 @@ def _read_database(
 
 def _sql_equals(column: str, value: str) -> str:
     text = value.replace("'", "''")
-    return f"CAST({quote_identifier(column)} AS TEXT) = '{text}' COLLATE NOCASE"
+    return f"CAST({quote_identifier(column)} AS TEXT) COLLATE NOCASE IN ('{text}', '{text}.0')"
 
 
 def inspect_npz_shard(path: Path) -> tuple[str, int] | None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Annotated
@@ -12,6 +13,8 @@ from click.exceptions import Exit
 
 from executors.engines import positions
 from executors.game_records import importer
+from executors.game_records.earlier_imports import ImportedFile
+from executors.game_records.formats import GameImportError
 from ringrift_cluster.cli.commands.play import play
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
@@ -29,10 +32,11 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.games import GamesFile, ShownGame
 from statemachine.settings.game_configs import GameConfig
-from statemachine.settings.templates import OutputRule, Template
+from statemachine.settings.templates import Template
 
 app = Group(help="View, import or remove games, or play against a model.")
 app.command("play")(play)
@@ -59,15 +63,31 @@ def add(
     call: CliContext,
     config: Config,
     files: Annotated[
-        list[Path], Argument(help="SQLite databases, JSON Lines files, or output of the config's self-play program.")
+        list[Path],
+        Argument(
+            help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2 or xz."
+        ),
     ],
     games: Annotated[int, Option(help="Number of games per file, if they cannot be counted automatically.", min=0)] = 0,
     force: ForceConfig = False,
 ) -> None:
-    """Import existing games as training data for a config. They are treated as newly played games."""
+    """Import existing games as training data for a config. They are treated as newly played games.
+
+    If a file has grown since it was last added, only its new games are imported.
+    """
     refuse_mistyped_configs(call.client, [config], force=force)
-    rules, seen = _selfplay_output_rules(call.client, config), set[bytes]()
-    added = [_import_game_file(call.client, config, file.expanduser(), rules, seen, games) for file in files]
+    template, earlier = _selfplay_template(call.client, config), _imported_files(call.client, config)
+    read = partial(
+        importer.read,
+        config=config,
+        rules=template.outputs if template else (),
+        seen=set(),
+        declared_games=games,
+        earlier=earlier,
+        max_bytes=MAX_UPLOAD_BYTES,
+        is_ringrift=template is not None and _is_ringrift_selfplay(template),
+    )
+    added = [_import_game_file(call.client, config, file.expanduser(), read, earlier) for file in files]
     total = sum(result.games for result in added)
     call.emit(GameImportSummary(added, config, total), _format_import_summary)
     if not total:
@@ -146,8 +166,8 @@ def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable
         yield "policy: " + ", ".join(f"{share:.0%} row {row + 1} column {column + 1}" for row, column, share in best)
 
 
-def _selfplay_output_rules(client: Client, config: str) -> tuple[OutputRule, ...]:
-    """Return the output rules of a config's self-play template, which define how games in a file are counted."""
+def _selfplay_template(client: Client, config: str) -> Template | None:
+    """Return a config's self-play template, whose output rules define how games in a file are counted."""
     try:
         game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
     except NotFound:
@@ -160,27 +180,53 @@ def _selfplay_output_rules(client: Client, config: str) -> tuple[OutputRule, ...
         name = f"template/{game_config.selfplay.stage.template}"
         template = decode_setting(name, bytes(client.setting(name).value).decode())
     except NotFound:
-        return ()
+        return None
     assert isinstance(template, Template)  # Guaranteed by the `template/` prefix.
-    return template.outputs
+    return template
+
+
+def _is_ringrift_selfplay(template: Template) -> bool:
+    """Return whether a template runs one of RingRift's self-play scripts."""
+    in_database = any(rule.distinct == importer.MOVES["rows"] for rule in template.outputs)
+    return in_database or any(word.endswith("scripts/run_gpu_selfplay.py") for word in template.argv)
+
+
+def _imported_files(client: Client, config: str) -> list[ImportedFile]:
+    """Return the stored game files of a config that no job produced."""
+    files, after = list[ImportedFile](), ""
+    while True:
+        page = client.artifacts(kind="games", config=config, limit=1000, after=after)
+        files += [
+            ImportedFile(
+                row.name, row.digest, row.size_bytes, row.counts.get("games", 0), partial(client.download, row.digest)
+            )
+            for row in page.artifacts
+            if not row.job
+        ]
+        if not (after := page.next):
+            return files
 
 
 def _import_game_file(
-    client: Client, config: str, file: Path, rules: tuple[OutputRule, ...], seen: set[bytes], declared_games: int
+    client: Client, config: str, file: Path, read: Callable[..., importer.GameFile], earlier: list[ImportedFile]
 ) -> FileImportResult:
+    """Upload the games of one file, and append the stored file to `earlier`."""
     with TemporaryDirectory(prefix="ringrift-games-") as folder:
         try:
-            parsed = importer.read(file, config, rules, seen, Path(folder))
+            parsed = read(file, folder=Path(folder))
         except importer.UnknownFormatError as error:
-            if not declared_games:
-                return FileImportResult(
-                    str(file), 0, reason=f"{error}; specify the number of games per file with --games N"
-                )
-            parsed = importer.GameFile(file, declared_games, {})
-        except importer.GameImportError as error:
+            return FileImportResult(
+                str(file), 0, reason=f"{error}; specify the number of games per file with --games N"
+            )
+        except GameImportError as error:
             return FileImportResult(str(file), 0, reason=str(error))
-        if parsed.games and not client.add_games(parsed.path, config, parsed.games, name=file.name[-256:]).new:
-            return FileImportResult(str(file), 0, reason="the cluster already has this file")
+        if parsed.games:
+            name = parsed.name[-256:]
+            stored = client.add_games(parsed.path, config, parsed.games, name=name)
+            if not stored.new:
+                return FileImportResult(str(file), 0, reason="the cluster already has this file")
+            download = partial(client.download, stored.digest)
+            earlier.append(ImportedFile(name, stored.digest, stored.size_bytes, parsed.games, download))
         return FileImportResult(str(file), parsed.games, dict(parsed.left_out))
 
 

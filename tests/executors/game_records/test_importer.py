@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from executors.game_records.formats import GameImportError
 from executors.game_records.importer import (
     SKIP_DUPLICATE,
     SKIP_NO_MOVES,
     SKIP_OTHER_CONFIG,
     SKIP_UNREADABLE,
     GameFile,
-    GameImportError,
     UnknownFormatError,
     distribute_game_count,
     read,
@@ -86,7 +86,8 @@ def test_a_program_that_writes_lines_of_its_own_has_them_counted_as_its_template
     path = folder / "mine.txt"
     path.write_text("e2e4 e7e5\ne2e4 e7e5\n\n")
     assert look(path, LINES).games == 2
-    assert look(path).games == 0
+    with pytest.raises(UnknownFormatError):
+        look(path)
 
 
 def test_a_database_counts_the_games_of_the_config_that_were_not_found_before(folder: Path) -> None:

@@ -1,0 +1,132 @@
+"""Identifies the format of a game file from its content, and finds the output rule that describes such files."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import lzma
+import re
+import zlib
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from io import BufferedIOBase
+from pathlib import Path, PurePath
+
+from executors.game_records.counting import CHUNK_BYTES
+from executors.text import files as text_files
+from statemachine.settings.templates import OutputRule
+
+#: Number of bytes to read from the start of a file to detect its format.
+HEAD_BYTES = 4096
+JSON_SUFFIXES = (".jsonl", ".ndjson", ".json")
+#: Text formats that have no header, so that files can be joined, or split between two games.
+STREAM_SUFFIXES = (".jsonl", ".ndjson", ".pgn", ".sgf", ".sgfs", ".epd", ".txt")
+COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst")
+_DECOMPRESSORS: dict[bytes, Callable[[Path], BufferedIOBase]] = {
+    b"\x1f\x8b": gzip.GzipFile,
+    b"\xfd7zXZ\0": lzma.LZMAFile,
+    **{b"BZh%d" % level: bz2.BZ2File for level in range(1, 10)},
+}
+#: The start of a JSON object or array, unlike a PGN tag, or an object that follows a truncated first line.
+_JSON_START = re.compile(r'\s*(?:\{|\[\s*(?:[-\d"\[\]{]|$)|[^\n]*\n\{")')
+_ZSTANDARD = b"\x28\xb5\x2f\xfd"
+
+
+class GameImportError(Exception):
+    """A file cannot be imported. The message gives the reason and has no final period."""
+
+
+class Format(StrEnum):
+    SQLITE = "a SQLite database"
+    ZIP = "a ZIP or NPZ archive"
+    JSON = "JSON"
+    TEXT = "text other than JSON"
+    BINARY = "binary data"
+
+
+_FORMAT_BY_SUFFIX = {
+    **dict.fromkeys(JSON_SUFFIXES, Format.JSON),
+    **dict.fromkeys((".pgn", ".sgf", ".sgfs", ".epd"), Format.TEXT),
+    **dict.fromkeys((".sqlite", ".sqlite3"), Format.SQLITE),
+    ".npz": Format.ZIP,
+}
+
+
+def read_head(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return file.read(HEAD_BYTES)
+
+
+def content_problem(head: bytes) -> str:
+    """Return the reason why a file that starts with these bytes cannot hold games or a model, or ""."""
+    if not head.strip() and len(head) < HEAD_BYTES:
+        return "the file is empty"
+    if head.startswith(b"version https://git-lfs.github.com/spec/"):
+        return "the file is a Git LFS pointer; run `git lfs pull` to download its content"
+    return ""
+
+
+def detect_format(head: bytes) -> Format:
+    if head.startswith(b"SQLite format 3\0"):
+        return Format.SQLITE
+    if head.startswith(b"PK\x03\x04"):
+        return Format.ZIP
+    text = head.decode(text_files.detect_encoding(head), "replace")
+    if "\0" in text:
+        return Format.BINARY
+    return Format.JSON if _JSON_START.match(text) else Format.TEXT
+
+
+def decompress(path: Path, head: bytes, folder: Path, max_bytes: int) -> Path:
+    """Return a decompressed copy of a file in `folder`, or the file itself if it is not compressed."""
+    if head.startswith(_ZSTANDARD):
+        raise GameImportError("the file is compressed with Zstandard; decompress it with `zstd -d` first")
+    opener = next((opener for magic, opener in _DECOMPRESSORS.items() if head.startswith(magic)), None)
+    if opener is None:
+        return path
+    copy = folder / "decompressed" / (path.stem if path.suffix.lower() in COMPRESSED_SUFFIXES else path.name)
+    copy.parent.mkdir(exist_ok=True)
+    try:
+        with opener(path) as source, copy.open("wb") as output:
+            while chunk := source.read(CHUNK_BYTES):
+                output.write(chunk)
+                check_size(output.tell(), max_bytes, "the decompressed file")
+    except (EOFError, zlib.error, lzma.LZMAError) as error:
+        raise GameImportError(f"cannot decompress the file: {error}") from error
+    return copy
+
+
+def check_size(size: int, max_bytes: int, subject: str = "the file") -> None:
+    if size > max_bytes:
+        raise GameImportError(f"{subject} exceeds the limit of {max_bytes:,} bytes; split the file")
+
+
+def rule_suffix(rule: OutputRule) -> str:
+    """Return the extension that all files of a rule have, in lower case, or "" if the pattern leaves it open."""
+    suffix = PurePath(rule.glob).suffix.lower()
+    return "" if {*"*?[]"} & {*suffix} else suffix
+
+
+def rule_format(rule: OutputRule) -> Format | None:
+    """Return the format of a rule's files, if its count method or its extension implies one."""
+    by_method = {"rows": Format.SQLITE, "npz": Format.ZIP, "json": Format.JSON}
+    return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(rule_suffix(rule))
+
+
+def select_rule(name: str, file_format: Format, rules: Sequence[OutputRule]) -> OutputRule | None:
+    """Return the rule that describes files like this one, or None. A matching name is preferred."""
+
+    def has_suffix(rule: OutputRule) -> bool:
+        return name.lower().endswith(rule_suffix(rule))
+
+    def fits(rule: OutputRule) -> bool:
+        expected = rule_format(rule)
+        if expected is None:
+            return has_suffix(rule) and (rule.count != "lines" or file_format in (Format.JSON, Format.TEXT))
+        # The content identifies the other formats, but does not distinguish PGN from SGF, for example.
+        return expected is file_format and (has_suffix(rule) or expected is not Format.TEXT)
+
+    def rank(rule: OutputRule) -> tuple[bool, bool]:
+        return PurePath(name).match(PurePath(rule.glob).name or "*"), has_suffix(rule)
+
+    return max(filter(fits, rules), key=rank, default=None)
