@@ -222,6 +222,7 @@ class LossRecorder:
         data = self._read_new_output(source, ended)
         if not data:
             return
+        reports: Iterator[LossReport | None]
         if source in OUTPUT_LOGS:
             lines = losses.join_blocks(terminal.lines(data.decode("utf-8", "replace")))
             reports = map(self._parse_printed_line, _sample_lines(list(filter(self._may_contain_loss, lines))))

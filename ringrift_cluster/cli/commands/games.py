@@ -64,9 +64,7 @@ def add(
     config: Config,
     files: Annotated[
         list[Path],
-        Argument(
-            help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2 or xz."
-        ),
+        Argument(help="Files in the format of the config's self-play, optionally compressed with gzip, bzip2 or xz."),
     ],
     games: Annotated[int, Option(help="Number of games per file, if they cannot be counted automatically.", min=0)] = 0,
     force: ForceConfig = False,
