@@ -19,6 +19,7 @@ from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.settings import codec as settings_codec
+from tests.reference.monitoring import metrics_page
 from tests.released.interface import answers, metrics, variables
 from tests.support.endpoints import ENDPOINTS
 
@@ -284,7 +285,11 @@ def test_every_metric_of_the_alerts_and_the_documents_is_offered(tmp_path: Path)
     told = {name for document in DOCS for name in re.findall(r"`(ringrift_[a-z_]+)`", document.read_text())}
     assert len(alerts) >= 5
     assert told
-    assert (alerts | told) - metrics(asyncio.run(answers(tmp_path, "/metrics"))[0]) - set(PACKAGES) == set()
+    offered = metrics(asyncio.run(answers(tmp_path, "/metrics"))[0])
+    assert alerts - offered == set()
+    # The generated reference also has the metrics of roles and hardware that the sample node does not have.
+    declared = set(re.findall(r"^\| `(ringrift_\w+)`", "\n".join(metrics_page()), flags=re.MULTILINE))
+    assert told - offered - declared - set(PACKAGES) == set()
 
 
 # --- settings, variables, targets, files ------------------------------------------------------------
