@@ -205,12 +205,13 @@ def options_of(command: Any) -> set[str]:
     return {name for p in command.params for name in (*p.opts, *p.secondary_opts)}.union(*below)
 
 
-#: Options of other programs: curl, a built-in workload, a template's script, the simulation and a benchmark.
+#: Options of other programs: curl, systemctl, a built-in workload, a template's script, the simulation and a benchmark.
 FOREIGN_OPTIONS = {
     "--db={each:games}",
     "--opening-plies",
     "--lines",
     "--cacert",
+    "--user",
     "--use-gpu-tree",
     "--no-gpu-tree",
     "--held-up",
