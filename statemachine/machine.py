@@ -64,7 +64,7 @@ from statemachine.commands.peers import (
     RemovePeer,
     VouchForPeer,
 )
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
@@ -139,6 +139,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     RedeemToken: tokens.redeem_join_token,
     RecordAct: cluster_control.record_audit_event,
     StartPlan: plans.start,
+    StartPlan2: plans.start_with_options,
     RecordMeeting: plans.record_external_result,
     ForfeitMatch: plans.record_forfeit,
     EndPlan: plans.end_plan,

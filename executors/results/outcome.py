@@ -285,6 +285,11 @@ def _validate_result(
     missing = [kind for kind in template.require_outputs if kind not in kinds]
     if missing:
         return no_output(f"the job produced no output of kind {', '.join(missing)}, which the template requires")
+    if summary.PENTANOMIAL in result_file.metrics and not result_file.tally:
+        try:
+            result_file = _add_pair_counts(result_file, work)
+        except ValueError as error:
+            return no_output(f"{error}; fix the program or the template's `summary` pattern")
     missing_counts = [name for name in template.require_counts if not result_file.counts.get(name)]
     if missing_counts:
         return no_output(f"the job reported no {', '.join(missing_counts)}, but the template requires a nonzero count")
@@ -325,6 +330,17 @@ def _describe_inconsistent_counts(value: ResultFile) -> str:
     if tallied_games > value.counts.get("games", tallied_games):
         return f"{value.counts['games']} games and a tally of {tallied_games}"
     return summary.describe_count_mismatch(value.counts)
+
+
+def _add_pair_counts(value: ResultFile, work: Work) -> ResultFile:
+    """Add the game counts that the printed pair counts imply and, for a match, its tally. Raises ValueError."""
+    if parse_config_key(work.spec.config).get("players", "2") != "2":
+        raise ValueError(f"{summary.PENTANOMIAL} counts require two players, but the config is {work.spec.config}")
+    pairs, counts = summary.apply_pair_counts(str(value.metrics[summary.PENTANOMIAL]), value.counts)
+    if not (work.spec.params.get("participant_a") and work.spec.params.get("participant_b")):
+        return structs.replace(value, counts=counts)
+    tally = Tally(1, 1, counts["wins"], counts["losses"], counts["draws"])
+    return structs.replace(value, counts=counts, tally=(tally,), histogram=pairs)
 
 
 def _add_match_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:

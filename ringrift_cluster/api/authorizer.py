@@ -50,7 +50,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.peers import DrainGpu, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, RetryWork
@@ -361,6 +361,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
             ReproduceModel,
             StartGauntlet,
             StartPlan,
+            StartPlan2,
             RecordMeeting,
             ForfeitMatch,
             EndPlan,

@@ -84,6 +84,7 @@ MACHINE = st.Machine(address="10.0.0.21", user="root", role="gpu_selfplay", gpu=
 _COMMANDS: tuple[tuple[object, object], ...] = (
     (abtests.AbTestGames(test_id="deeper-1", game_id="arena-78", winner="model_a"), {"match": "arena-78"}),
     (abtests.AbTestCancel("deeper-1", "the wrong models"), "cancelled"),
+    (gauntlets.GauntletCancel("g-0", "the wrong opponent"), "abandoned"),
     (peers.Drain(node_id="gpu-1", reason="new disk", deadline_seconds=600.0), True),
     (peers.Undrain(node_id="gpu-1"), False),
     (peers.Removal(node_id="gpu-1", reason="sold"), True),

@@ -17,7 +17,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork2
@@ -29,6 +29,7 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or A/B test"),
     **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
+    StartPlan2: "a one-sided SPRT",
     StartPopulation: "population-based training",
     VoidNodeMatches: "voiding all matches of a node",
     KeepModel: "pinning a model and its games",

@@ -23,7 +23,8 @@ export const abTestLink = (abTest) => h("a", { href: `#abtest/${encodeURICompone
 export function describeAbTest(abTest) {
   if (!abTest.games) return `no games have finished yet (${number(abTest.target_games)} planned)`;
   const leader = abTest.elo_low > 0 ? abTest.a : abTest.elo_high < 0 ? abTest.b : "";
-  const summary = abTest.winner ? `${playerName(abTest, abTest.winner)} is stronger` : leader ? `${playerName(abTest, leader)} is ahead` : "inconclusive";
+  const summary = abTest.winner && abTest.sprt?.method === "one-sided" ? `${abTest.winner === abTest.a ? "H1" : "H0"} accepted`
+    : abTest.winner ? `${playerName(abTest, abTest.winner)} is stronger` : leader ? `${playerName(abTest, leader)} is ahead` : "inconclusive";
   return `${summary} after ${pluralize(abTest.games, "game")}: ${playerName(abTest, abTest.a)} is at ${signed(abTest.elo)} Elo (${signed(abTest.elo_low)} to ${signed(abTest.elo_high)})`;
 }
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import Scalar, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
+from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
 from statemachine.types import GauntletId, Short
+
+#: The smallest Elo difference that a two-sided test detects by default.
+DEFAULT_ELO = 35
 
 
 class NewAbTest(NewPlan, frozen=True, kw_only=True):
@@ -18,26 +22,30 @@ class NewAbTest(NewPlan, frozen=True, kw_only=True):
     and `g12@gumbel-mcts:64`.
 
     The test stops as soon as it shows that one player is stronger, or that the difference is less than `elo`. If
-    `fixed` is true, all games are played.
+    `fixed` is true, all games are played. If `sprt` is set, a one-sided SPRT decides between its two hypotheses.
     """
 
     test_id: GauntletId | None = None
     model_a: Short
     model_b: Short
-    #: The maximum number of games, or the exact number if `fixed` is true.
-    target_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
+    #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
+    target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
     fixed: bool = False
     #: The smallest Elo difference to detect. Halving it requires about four times as many games.
-    elo: Annotated[int, Meta(ge=1, le=4_000)] = 35
+    elo: Annotated[int, Meta(ge=1, le=4_000)] = DEFAULT_ELO
     #: The required confidence level of the result.
     confidence_threshold: Annotated[float, Meta(ge=0.501, le=0.999)] = 0.95
+    #: The hypotheses of a one-sided SPRT. They replace `elo`, and `confidence_threshold` then applies only to the
+    #: reported confidence interval. Requires feature level 4.
+    sprt: SprtBounds | UnsetType = UNSET
 
 
 class AbTest(Struct, frozen=True):
     """The status of an A/B test. `elo` is the estimated Elo advantage of `a` over `b`.
 
     `elo_low` and `elo_high` bound the confidence interval at the level `confidence`. `winner` is empty until one player
-    is shown to be stronger.
+    is shown to be stronger. In a one-sided SPRT, `winner` is the player to keep: `a` if H1 is accepted, and `b` if H0
+    is accepted.
     """
 
     test_id: str
@@ -62,6 +70,15 @@ class AbTest(Struct, frozen=True):
     description: str
     #: Short display names of both players.
     names: dict[str, str]
+    #: The state of the SPRT. Null for a test with a fixed number of games.
+    sprt: SprtStatus | None = None
+    #: The number of game pairs in which `a` scored 0, 0.5, 1, 1.5 and 2 points. With more than two players, the list
+    #: has one count per half point of a game group. Empty unless all games were reported in groups.
+    pairs: list[int] = []
+    #: Number of evaluation jobs that are running for the test.
+    running_jobs: int = 0
+    started_at_ms: int = 0
+    finished_at_ms: int = 0
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):

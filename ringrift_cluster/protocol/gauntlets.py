@@ -7,7 +7,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.match_plans import PlanFilter
+from ringrift_cluster.protocol.base import View
+from ringrift_cluster.protocol.match_plans import PlanFilter, PlanReason
 from ringrift_cluster.protocol.models import ModelName
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.types import GauntletId, Id
@@ -16,11 +17,11 @@ from statemachine.types import GauntletId, Id
 class Thoroughness(StrEnum):
     """The number of games in a manually started gauntlet. More games detect smaller Elo differences."""
 
-    #: 20 games. With the default bounds, 16 points accept the model (240 Elo stronger) and 4 reject it.
+    #: 20 games. With the default bounds, 19 points accept the model (510 Elo stronger) and 3 reject it.
     QUICK = "quick"
     #: 50 games. With the default bounds, 35 points accept the model (150 Elo stronger) and 20 reject it.
     STANDARD = "standard"
-    #: 100 games. With the default bounds, 62 points accept the model (85 Elo stronger) and 47 reject it.
+    #: 100 games. With the default bounds, 63 points accept the model (90 Elo stronger) and 47 reject it.
     THOROUGH = "thorough"
 
 
@@ -47,6 +48,15 @@ class GauntletFilter(PlanFilter, frozen=True, kw_only=True):
     ] = ""
 
 
+class GauntletQuery(View, frozen=True, kw_only=True):
+    gauntlet_id: Annotated[str, Meta(max_length=80, description="The ID of the gauntlet. Default: the newest.")] = ""
+
+
+class GauntletCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    gauntlet_id: GauntletId
+    reason: PlanReason = ""
+
+
 class Statistic(Struct, frozen=True):
     """The state of an SPRT. The log-likelihood ratio `llr` accepts the candidate at `upper` and rejects it at `lower`.
 
@@ -59,6 +69,9 @@ class Statistic(Struct, frozen=True):
     elo: float = 0.0
     elo_low: float = 0.0
     elo_high: float = 0.0
+    #: The number of game pairs in which the candidate scored 0, 0.5, 1, 1.5 and 2 points. With more than two players,
+    #: the list has one count per half point of a game group. Empty unless all games were reported in groups.
+    pairs: list[int] = []
 
 
 class GauntletList(Struct, frozen=True):

@@ -31,7 +31,7 @@ from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
 from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork, AddWork2, AddWork3
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 else:
     __getattr__ = old_names.module_getattr(__name__)
     #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
-    _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__()]
+    _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__(), StartPlan2]
     Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
 Command = Effect | Once | Signed
 
@@ -76,6 +76,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     VoidNodeMatches: 2,
     **dict.fromkeys((KeepModel, ReproduceModel), 3),
     AddGames: 3,
+    StartPlan2: 4,
     ReportCheckpointProblem: 4,
     **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
     **dict.fromkeys((ReportOrphans, RegisterOrphan), 4),

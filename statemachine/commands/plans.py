@@ -7,7 +7,21 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Priority, Short, Text
+from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Priority, Short, Text, Value
+
+#: The largest magnitude of an SPRT bound in normalized Elo.
+MAX_NORMALIZED_ELO = 200
+
+
+class OneSidedSprt(Value, frozen=True):
+    """The first player's Elo advantage under H0 and under H1, and the error rates. All numbers are in thousandths."""
+
+    elo0_milli: Annotated[int, Meta(ge=-4_000_000, le=4_000_000)]
+    elo1_milli: Annotated[int, Meta(ge=-4_000_000, le=4_000_000)]
+    #: Whether the hypotheses are in normalized Elo instead of logistic Elo.
+    normalized: bool = False
+    alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
+    beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
 
 
 class StartPlan(Base, frozen=True, tag="plan.start"):
@@ -27,6 +41,13 @@ class StartPlan(Base, frozen=True, tag="plan.start"):
     #: Priority of the plan's evaluation items. Default: slightly below that of the config's gating matches.
     priority: Priority | None = None
     note: Text = ""
+
+
+class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
+    """Version 2 of StartPlan: a sequential test can be one-sided."""
+
+    #: The hypotheses of a one-sided test, which replace `elo`.
+    sprt: OneSidedSprt | None = None
 
 
 class RecordMeeting(Base, frozen=True, tag="plan.match"):

@@ -1,6 +1,8 @@
 """A/B tests: the Elo difference between two players, its confidence interval, and the stopping rule.
 
-A sequential test checks two hypotheses at once: that the first player is stronger by `elo`, and that the second player
+A one-sided test is a single SPRT of the first player's advantage, with hypotheses that the user chooses.
+
+A two-sided test checks two hypotheses at once: that the first player is stronger by `elo`, and that the second player
 is. Each hypothesis has its own SPRT against equal strength, with half of the allowed error probability. The test stops
 when one hypothesis is accepted, both are rejected, or the game limit is reached.
 
@@ -15,9 +17,10 @@ from statistics import NormalDist
 
 from msgspec import Struct
 
-from statemachine.evaluation import sprt
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.samples import ScoreSample, build_sample
+from statemachine.evaluation.sprt import Sprt
+from statemachine.schema.plans import Plan
 from statemachine.types import Format
 
 #: Elo differences are clamped to this magnitude.
@@ -37,7 +40,10 @@ class EloDifference(Struct, frozen=True):
 
 
 class AbTestVerdict(Struct, frozen=True):
-    """The current result of an A/B test. `winner` is empty unless one player has been shown to be stronger."""
+    """The current result of an A/B test. `winner` is empty unless one player has been shown to be stronger.
+
+    The winner of a one-sided test is the player to keep: the first if H1 is accepted, and the second if H0 is.
+    """
 
     over: bool
     winner: str
@@ -89,26 +95,37 @@ def score_to_elo(score: float, sample: ScoreSample) -> float:
     return (low + high) / 2
 
 
+def plan_sprt(plan: Plan) -> Sprt | None:
+    """Return the test that decides a plan, or None if the plan is not a sequential test."""
+    if plan.spec.format is not Format.SEQUENTIAL:
+        return None
+    if hypotheses := plan.sprt:
+        elo0, elo1 = hypotheses.elo0_milli / 1000, hypotheses.elo1_milli / 1000
+        alpha, beta = hypotheses.alpha_milli / 1000, hypotheses.beta_milli / 1000
+        return Sprt(elo0, elo1, alpha, beta, exact=True, normalized=hypotheses.normalized)
+    error = plan.spec.error_milli / 1000
+    return Sprt(0, plan.spec.elo, error / 2, error, exact=bool(plan.exact_llr), two_sided=True)
+
+
 def decide_ab_test(record: PlanScoreboard, sample: ScoreSample, games: int) -> AbTestVerdict:
     """Decide whether the A/B test is finished and which player won."""
-    spec = record.spec
-    error = spec.error_milli / 1000
-    estimate = estimate_elo_difference(sample, error)
+    spec, test = record.spec, plan_sprt(record.plan)
     a, b = spec.players
-    if spec.format is Format.FIXED:
+    if test is None:
         if games < spec.games:
             return AbTestVerdict(False, "", f"{games} of {spec.games} games played")
+        estimate = estimate_elo_difference(sample, spec.error_milli / 1000)
         winner = a if estimate.low > 0 else b if estimate.high < 0 else ""
         return AbTestVerdict(True, winner, "" if winner else "no significant difference was found")
     if games < min(MIN_GAMES, spec.games):
         return AbTestVerdict(False, "", f"{games} of at least {min(MIN_GAMES, spec.games)} games played")
-    accept_bound, reject_bound = math.log((1 - error) / (error / 2)), math.log(error / (1 - error / 2))
-    ratios = [sprt.log_likelihood_ratio(side, 0, spec.elo) for side in (sample, sample.from_opponent_view())]
-    for player, ratio in zip((a, b), ratios, strict=True):
-        if ratio >= accept_bound:
-            return AbTestVerdict(True, player, "")
-    if max(ratios) <= reject_bound:
-        return AbTestVerdict(True, "", f"neither player is stronger by {spec.elo} Elo")
+    ratio, (lower, upper) = test.llr(sample), test.bounds
+    if ratio >= upper:
+        return AbTestVerdict(True, a if test.one_sided_llr(sample) >= upper else b, "")
+    if ratio <= lower:
+        if test.two_sided:
+            return AbTestVerdict(True, "", f"neither player is stronger by {spec.elo} Elo")
+        return AbTestVerdict(True, b, "")
     if games >= spec.games:
         return AbTestVerdict(True, "", f"inconclusive after {games} games")
     return AbTestVerdict(False, "", f"undecided after {games} of at most {spec.games} games")

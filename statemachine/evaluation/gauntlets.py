@@ -11,6 +11,7 @@ the config's `gate.floor_games` games. Below that level, every verdict except ac
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine import stored_texts
@@ -28,6 +29,8 @@ from statemachine.state import State, Txn
 from statemachine.tallies import sum_histograms, sum_tallies, swap_player_sides, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 
+#: Gauntlets and A/B tests that start at this feature level or later use the exact log-likelihood ratio.
+EXACT_LLR_LEVEL = 4
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
 #: Verdicts that are not based on game results.
 UNDECIDED = frozenset({GauntletStatus.ABANDONED, GauntletStatus.SUPERSEDED})
@@ -52,7 +55,9 @@ def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
             f"invalid gauntlet {cmd.gauntlet!r}: elo1 must be greater than elo0, "
             "and cap_games must be at least floor_games",
         )
-    txn.gauntlets.put(cmd.gauntlet, Gauntlet(cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms))
+    exact_llr = True if txn.cluster.feature_level >= EXACT_LLR_LEVEL else UNSET
+    gauntlet = Gauntlet(cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr)
+    txn.gauntlets.put(cmd.gauntlet, gauntlet)
     txn.emit("GauntletStarted", cmd.gauntlet, config=cmd.config, candidate=cmd.candidate)
     return {"gauntlet": cmd.gauntlet, "status": GauntletStatus.RUNNING}
 

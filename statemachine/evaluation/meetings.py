@@ -91,6 +91,7 @@ class PlanScoreboard:
     """Computes the state of a plan's matches from the recorded results and forfeits."""
 
     def __init__(self, plan: Plan, results: Results) -> None:
+        self.plan = plan
         self.spec = plan.spec
         self.results = results
         self.seeds = {player: seed for seed, player in enumerate(plan.spec.players)}

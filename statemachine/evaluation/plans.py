@@ -11,10 +11,19 @@ from __future__ import annotations
 
 from msgspec import UNSET, UnsetType
 
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import (
+    MAX_NORMALIZED_ELO,
+    EndPlan,
+    ForfeitMatch,
+    OneSidedSprt,
+    RecordMeeting,
+    StartPlan,
+    StartPlan2,
+)
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import matches
+from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
@@ -31,11 +40,29 @@ FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
 MAX_FORFEITS = 512
 
 
-def start(txn: Txn, cmd: StartPlan) -> dict[str, object]:
+def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
+    """Start a plan whose options are stored in the row beside the plain `StartPlan`."""
+    spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
+    if cmd.sprt is None:
+        return start(txn, spec)
+    if cmd.format is not Format.SEQUENTIAL:
+        raise Refused(Code.INVALID, f"SPRT bounds require a sequential test, but plan {cmd.plan!r} is {cmd.format}")
+    if cmd.sprt.elo1_milli <= cmd.sprt.elo0_milli:
+        raise Refused(Code.INVALID, f"invalid SPRT bounds for plan {cmd.plan!r}: elo1 must be greater than elo0")
+    if cmd.sprt.normalized and max(-cmd.sprt.elo0_milli, cmd.sprt.elo1_milli) > 1000 * MAX_NORMALIZED_ELO:
+        raise Refused(
+            Code.INVALID,
+            f"invalid SPRT bounds for plan {cmd.plan!r}: normalized Elo must be between -{MAX_NORMALIZED_ELO} and "
+            f"{MAX_NORMALIZED_ELO}; use logistic Elo for larger differences",
+        )
+    return start(txn, spec, cmd.sprt)
+
+
+def start(txn: Txn, cmd: StartPlan, sprt: OneSidedSprt | UnsetType = UNSET) -> dict[str, object]:
     """Start a plan. Repeating the same command has no effect."""
     existing = txn.plans.get(cmd.plan)
     if existing is not None:
-        if existing.spec == cmd:
+        if (existing.spec, existing.sprt) == (cmd, sprt):
             return {"plan": cmd.plan, "status": existing.status, "repeat": True}
         raise Refused(Code.CONFLICT, f"plan {cmd.plan!r} already exists with different parameters; choose another ID")
     if cmd.plan in txn.gauntlets.rows:
@@ -48,7 +75,8 @@ def start(txn: Txn, cmd: StartPlan) -> dict[str, object]:
         )
     for player in cmd.players:
         matches.check_participant(txn, cmd.config, player)
-    txn.plans.put(cmd.plan, Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms))
+    exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.feature_level >= EXACT_LLR_LEVEL else UNSET
+    txn.plans.put(cmd.plan, Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt))
     txn.emit("PlanStarted", cmd.plan, config=cmd.config, format=cmd.format, players=str(len(cmd.players)))
     return {"plan": cmd.plan, "status": PlanStatus.RUNNING}
 

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from statemachine.evaluation.elo import expected_score
 from statemachine.tallies import total_games
@@ -28,6 +29,8 @@ class ScoreSample(Struct, frozen=True):
     seats: tuple[tuple[float, int], ...] = ((0.5, 1),)
     #: Variance of the expected score at equal strength, if that score was measured.
     doubt: float = 0.0
+    #: Number of games per score.
+    group_games: int = 1
 
     @property
     def count(self) -> int:
@@ -41,13 +44,13 @@ class ScoreSample(Struct, frozen=True):
     def from_opponent_view(self) -> ScoreSample:
         """Return the same results from the opponent's perspective."""
         scores = tuple((1 - share, count) for share, count in reversed(self.scores))
-        return ScoreSample(scores, tuple((1 - part, games) for part, games in self.seats), self.doubt)
+        return replace(self, scores=scores, seats=tuple((1 - part, games) for part, games in self.seats))
 
     def calibrated_against(self, equal: ScoreSample) -> ScoreSample:
         """Return this sample calibrated against `equal`, the results of an equally strong side."""
         mean = equal.mean
         variance = sum(count * (share - mean) ** 2 for share, count in equal.scores) / max(equal.count, 1)
-        return ScoreSample(self.scores, ((mean, 1),), variance / max(equal.count, 1))
+        return replace(self, seats=((mean, 1),), doubt=variance / max(equal.count, 1))
 
     def expected_score(self, elo: float) -> float:
         """Return the expected score from these seats for a side that is `elo` points stronger."""
@@ -63,7 +66,7 @@ def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> ScoreSampl
         # Within a group, each side plays the single seat as often as it plays all the remaining seats.
         seat_fraction = 1 / (tally[0].seats_a + tally[0].seats_b)
         groups = tuple((half_points / max_half_points, count) for half_points, count in enumerate(histogram))
-        return ScoreSample(groups, ((seat_fraction, 1), (1 - seat_fraction, 1)))
+        return ScoreSample(groups, ((seat_fraction, 1), (1 - seat_fraction, 1)), group_games=max_half_points // 2)
     seats = Counter[float]()
     scores = Counter({0.0: 0, 1.0: 0})
     for t in tally:

@@ -1,8 +1,10 @@
-"""The sequential probability ratio test (SPRT) that decides a gauntlet.
+"""The sequential probability ratio test (SPRT) that decides a gauntlet or an A/B test.
 
 Games with the same opening are correlated, so the sampling unit is the game group (one opening with all seat rotations)
-where groups exist. For two players, the group histogram is the pentanomial distribution. The generalized log-likelihood
-ratio of "stronger by elo1" against "stronger by elo0" is computed with the normal approximation:
+where groups exist. For two players, the group histogram is the pentanomial distribution.
+
+The log-likelihood ratio (LLR) of "stronger by elo1" against "stronger by elo0" is exact (see `likelihood`). Tests that
+were started below feature level 4 keep the normal approximation, which overstates the LLR of small or lopsided samples:
 
     LLR = (s1 - s0) (2 m - s0 - s1) / (2 (v / N + d))
 
@@ -20,7 +22,7 @@ import math
 
 from msgspec import Struct
 
-from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.evaluation import likelihood
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.tallies import total_games
@@ -30,6 +32,52 @@ from statemachine.types import Evidence
 PRIOR = 1e-3
 #: Lower limit for the variance, so that nearly identical results do not make the test overconfident.
 MIN_VARIANCE = 1e-3
+#: The length of a test is estimated as if it had begun with this many games without a draw.
+PRIOR_GAMES = 20
+
+
+class Sprt(Struct, frozen=True):
+    """The hypotheses, error rates and method of a test."""
+
+    elo0: float
+    elo1: float
+    alpha: float
+    beta: float
+    exact: bool
+    normalized: bool = False
+    #: Whether the hypotheses are tested for each of the two players. The larger LLR then decides.
+    two_sided: bool = False
+
+    @property
+    def bounds(self) -> tuple[float, float]:
+        """Wald's lower and upper bounds for the LLR."""
+        return math.log(self.beta / (1 - self.alpha)), math.log((1 - self.beta) / self.alpha)
+
+    def one_sided_llr(self, sample: ScoreSample) -> float:
+        """Return the LLR of the side whose results are `sample`."""
+        if not self.exact:
+            return log_likelihood_ratio(sample, self.elo0, self.elo1)
+        ratio = likelihood.normalized_llr if self.normalized else likelihood.logistic_llr
+        return ratio(sample, self.elo0, self.elo1)
+
+    def llr(self, sample: ScoreSample) -> float:
+        """Return the LLR that is compared with the bounds."""
+        return max(map(self.one_sided_llr, (sample, sample.from_opponent_view()) if self.two_sided else (sample,)))
+
+    def expected_remaining_games(self, sample: ScoreSample) -> int:
+        """Estimate the games until a decision, if the true difference lies midway between the hypotheses.
+
+        The LLR is then a random walk without drift, whose expected duration is the product of its distances from the
+        bounds divided by its variance per game.
+        """
+        # Without draws, a game's score has the variance 1/4, and logistic Elo equals normalized Elo.
+        llr_variance = ((self.elo1 - self.elo0) / likelihood.NORMALIZED_ELO_SCALE) ** 2
+        if not self.normalized:
+            mean, group_games = sample.mean, sample.group_games
+            squares = group_games**2 * sum(count * (score - mean) ** 2 for score, count in sample.scores)
+            llr_variance *= (sample.count * group_games + PRIOR_GAMES) / (4 * squares + PRIOR_GAMES)
+        ratio, (lower, upper) = self.llr(sample), self.bounds
+        return max(round((upper - ratio) * (ratio - lower) / llr_variance), 0)
 
 
 class SprtState(Struct, frozen=True):
@@ -56,7 +104,7 @@ class SprtState(Struct, frozen=True):
 
 
 def log_likelihood_ratio(sample: ScoreSample, elo0: float, elo1: float) -> float:
-    """Return the log-likelihood ratio of one side's results."""
+    """Return the normal approximation of the log-likelihood ratio of one side's results."""
     if not sample.count:
         return 0.0
     weights = [(share, count + PRIOR) for share, count in sample.scores]
@@ -67,10 +115,16 @@ def log_likelihood_ratio(sample: ScoreSample, elo0: float, elo1: float) -> float
     return (s1 - s0) * (2 * mean - s0 - s1) / (2 * (variance / sample.count + sample.doubt))
 
 
-def wald_bounds(spec: StartGauntlet) -> tuple[float, float]:
-    """Return Wald's lower and upper bounds for the gauntlet's error rates."""
-    alpha, beta = spec.alpha_milli / 1000, spec.beta_milli / 1000
-    return math.log(beta / (1 - alpha)), math.log((1 - beta) / alpha)
+def gauntlet_sprt(gauntlet: Gauntlet) -> Sprt:
+    """Return the test that decides a gauntlet."""
+    spec = gauntlet.spec
+    return Sprt(spec.elo0, spec.elo1, spec.alpha_milli / 1000, spec.beta_milli / 1000, bool(gauntlet.exact_llr))
+
+
+def gauntlet_sample(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> ScoreSample:
+    """Return the candidate's results, calibrated against `equal` if that is given."""
+    sample = build_sample(gauntlet.tally, gauntlet.histogram)
+    return sample if equal is None else sample.calibrated_against(equal)
 
 
 def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtState:
@@ -80,11 +134,8 @@ def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtS
     """
     spec = gauntlet.spec
     games = total_games(gauntlet.tally)
-    sample = build_sample(gauntlet.tally, gauntlet.histogram)
-    if equal is not None:
-        sample = sample.calibrated_against(equal)
-    ratio = log_likelihood_ratio(sample, spec.elo0, spec.elo1)
-    lower, upper = wald_bounds(spec)
+    test, sample = gauntlet_sprt(gauntlet), gauntlet_sample(gauntlet, equal)
+    ratio, (lower, upper) = test.llr(sample), test.bounds
     verdict = ""
     if games >= spec.floor_games:
         if ratio >= upper:

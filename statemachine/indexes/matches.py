@@ -24,11 +24,15 @@ class MatchIndexes:
         self.results_by_node: dict[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]] = {}
         #: The ID of the audit match for each match that another node replayed.
         self.audits: dict[str, str] = {}
+        #: The matches of each plan and gauntlet by match ID, oldest first, including voided matches.
+        self.test_matches: dict[str, dict[str, Match]] = {}
 
     def _index_match(self, key: str, old: Match | None, new: Match) -> bool:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
         self._update_node_results(key, old, new)
         in_plan = new.counted
+        if test_id := in_plan.plan if in_plan else new.gauntlet:
+            self.test_matches.setdefault(test_id, {})[key] = new
         if not in_plan or (old is None and new.voided):
             return False
         a, b = sorted((new.result.a, new.result.b))

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import Evidence, Tally, TextEnum
 
 
@@ -31,3 +34,5 @@ class Gauntlet(Struct, frozen=True, gc=False):
     baseline_games: dict[str, int] = {}
     finished_at_ms: int = 0
     evidence: Evidence | None = None
+    #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
+    exact_llr: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET

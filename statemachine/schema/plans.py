@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
 
-from statemachine.commands.plans import StartPlan
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.commands.plans import OneSidedSprt, StartPlan
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import TextEnum
 
 
@@ -36,3 +39,7 @@ class Plan(Struct, frozen=True, gc=False):
     finished_at_ms: int = 0
     reason: str = ""
     winner: str = ""
+    #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
+    exact_llr: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    #: The hypotheses of a one-sided sequential test. Unset for all other plans.
+    sprt: Annotated[OneSidedSprt | UnsetType, SinceLevel(4)] = UNSET

@@ -24,6 +24,7 @@ MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.
 FLOAT_MODULES = {
     "deviations.py",
     "elo.py",
+    "likelihood.py",
     "sprt.py",
     "samples.py",
     "replica.py",

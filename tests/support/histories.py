@@ -62,7 +62,7 @@ from statemachine.commands.models import (
 )
 from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer, VouchForPeer
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
@@ -386,6 +386,9 @@ def _machines(state: State, rng: random.Random) -> Iterator[Command]:
 def _plans(state: State, rng: random.Random) -> Iterator[Command]:
     name = f"plan{rng.randrange(6)}"
     yield StartPlan(name, CONFIGS[0], rng.choice(tuple(Format)[:4]), ("heuristic", "random", "mcts:8"), 2)
+    if state.cluster.feature_level >= 4:
+        sprt = OneSidedSprt(-1_750, rng.choice((-2_000, 250)), normalized=True)
+        yield StartPlan2(f"sprt-{name}", CONFIGS[0], Format.SEQUENTIAL, ("heuristic", "random"), 100, sprt=sprt)
     a, b = rng.sample(("heuristic", "random", "mcts:8"), 2)
     yield RecordMeeting(f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", pairs(a, b, rng.randint(1, 2)))
     if rng.random() < 0.3:

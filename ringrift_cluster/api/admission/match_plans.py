@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from executors.text.suggestions import find_similar_names, similar_ids_hint
 from ringrift_cluster.api.admission.players import PlayerNameResolver
@@ -17,13 +17,14 @@ from ringrift_cluster.api.writes import commit_command, commit_with_audit_event,
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import TESTS
 from statemachine.evaluation.progress import plan_results, playable_matches
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
+from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.types import Format, MatchResult, Tally
 
@@ -39,10 +40,18 @@ class PlanDisplayData(Struct, frozen=True):
     results: Results
     #: Short display name of each player.
     names: dict[str, str]
+    running_jobs: int
 
 
 async def start_plan(
-    call: RequestContext, body: NewPlan, name: str | None, words: Sequence[str], form: Format, games: int, **more: int
+    call: RequestContext,
+    body: NewPlan,
+    name: str | None,
+    words: Sequence[str],
+    form: Format,
+    games: int,
+    sprt: OneSidedSprt | None = None,
+    **more: int,
 ) -> tuple[StartPlan, Outcome]:
     """Start a match plan for the players named in `words`. `more` holds additional fields of the StartPlan command."""
     plan = new_resource_id(call, name, "plan")
@@ -59,7 +68,8 @@ async def start_plan(
             text = "to enter a model twice, give it different search settings, such as g12@gumbel-mcts:64"
             raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
         participants, note = tuple(players), body.description
-        return StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
+        spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
+        return spec if sprt is None else StartPlan2(**structs.asdict(spec), sprt=sprt)
 
     command = await read_state(call, complete)
     return command, await commit_command(call, command)
@@ -123,7 +133,10 @@ def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
         if key not in rosters:
             rosters[key] = PlayerNameResolver(state, key)
         names = rosters[key].short_names(plan.spec.players)
-        plan_rows.append(PlanDisplayData(plan, dict(plan_results(state, plan.spec.plan)), names))
+        running_jobs = sum(
+            state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
+        )
+        plan_rows.append(PlanDisplayData(plan, dict(plan_results(state, plan.spec.plan)), names, running_jobs))
     return plan_rows
 
 

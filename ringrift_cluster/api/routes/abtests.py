@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+
 from fastapi import APIRouter
 
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
+    find_plan,
     page_of_plans,
     read_plan,
     record_external_games,
@@ -16,17 +20,34 @@ from ringrift_cluster.api.admission.match_plans import (
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
+from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
+from ringrift_cluster.protocol.abtests import (
+    DEFAULT_ELO,
+    AbTest,
+    AbTestCancel,
+    AbTestGames,
+    AbTestList,
+    AbTestQuery,
+    NewAbTest,
+)
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.match_plans import PlanFilter
-from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample
+from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.sprt import SprtHistory
+from statemachine.commands.plans import OneSidedSprt
+from statemachine.errors import Code
+from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample, plan_sprt
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.progress import TEST, read
-from statemachine.schema.plans import PlanStatus
+from statemachine.schema.matches import Match
+from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State
 from statemachine.types import Format
 
 router = APIRouter(tags=["abtests"], route_class=ApiRoute)
+
+#: The default game limits. A one-sided test with narrow bounds often needs more than 100,000 games.
+DEFAULT_GAMES, DEFAULT_ONE_SIDED_GAMES = 1_000, 1_000_000
 
 
 @router.post("/abtest/create", dependencies=[SUBMIT])
@@ -41,10 +62,41 @@ async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     player_names = (body.model_a, body.model_b)
     plan_format = Format.FIXED if body.fixed else Format.SEQUENTIAL
     test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
-    command, _ = await start_plan(
-        call, body, body.test_id, player_names, plan_format, body.target_games, **test_options
-    )
+    sprt = _one_sided_sprt(body)
+    games = body.target_games or (DEFAULT_ONE_SIDED_GAMES if sprt else DEFAULT_GAMES)
+    command, _ = await start_plan(call, body, body.test_id, player_names, plan_format, games, sprt, **test_options)
     return _abtest_view(await read_plan(call, command.plan, tests=True))
+
+
+def _one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
+    """Convert the requested hypotheses to thousandths. Raises Problem if the request contradicts them."""
+    bounds = body.sprt
+    if not bounds:
+        return None
+    if body.fixed or body.elo != DEFAULT_ELO:
+        conflict = "fixed" if body.fixed else "elo"
+        raise Problem(Code.INVALID, f"`sprt` cannot be combined with `{conflict}`; remove one of them")
+
+    def thousandths(name: str) -> int:
+        value: float = getattr(bounds, name)
+        if not math.isclose(1000 * value, round(1000 * value)):
+            raise Problem(Code.INVALID, f"invalid SPRT {name} {value!r}; expected at most three decimal places")
+        return round(1000 * value)
+
+    elo0, elo1, alpha, beta = map(thousandths, ("elo0", "elo1", "alpha", "beta"))
+    return OneSidedSprt(elo0, elo1, bounds.normalized, alpha, beta)
+
+
+def _describe_winner(plan: Plan, winner: str, names: dict[str, str]) -> str:
+    """Describe the outcome. The winner of a one-sided test has not necessarily been shown to be stronger."""
+    test = plan_sprt(plan)
+    if test is None or test.two_sided or plan.forfeits:
+        return f"{names[winner]} {'wins by forfeit' if plan.forfeits else 'is stronger'}"
+    a, b = plan.spec.players
+    unit = "normalized Elo" if test.normalized else "Elo"
+    if winner == a:
+        return f"H1 accepted: {names[a]} is more than {test.elo0:+g} {unit} relative to {names[b]}"
+    return f"H0 accepted: {names[a]} is less than {test.elo1:+g} {unit} relative to {names[b]}"
 
 
 def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
@@ -53,10 +105,11 @@ def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
     error_rate = spec.error_milli / 1000
     (meeting,) = read(plan, plan_rows.results).meetings
     a, b = spec.players
-    elo_difference = estimate_elo_difference(first_player_sample(record, TEST), error_rate)
+    test, sample = plan_sprt(plan), first_player_sample(record, TEST)
+    elo_difference = estimate_elo_difference(sample, error_rate)
     won, drawn, lost = record.score(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
-    winner_message = f"{names[winner]} is stronger" if winner else ""
+    winner_message = _describe_winner(plan, winner, names) if winner else ""
     return AbTest(
         test_id=spec.plan,
         config=spec.config,
@@ -78,6 +131,11 @@ def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
         confidence=1 - error_rate,
         description=spec.note,
         names=names,
+        sprt=sprt_status(test, sample) if test else None,
+        pairs=pair_counts(sample),
+        running_jobs=plan_rows.running_jobs,
+        started_at_ms=plan.started_at_ms,
+        finished_at_ms=plan.finished_at_ms,
     )
 
 
@@ -88,6 +146,20 @@ async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
     return _abtest_view(await read_plan(call, query.test_id, query, tests=True))
+
+
+@router.get("/abtest/history", dependencies=[READ])
+async def history(call: CurrentCall, query: Query[AbTestQuery]) -> SprtHistory:
+    """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
+
+    def read_test(state: State) -> tuple[PlanDisplayData, list[Match]]:
+        plan = find_plan(state, query.test_id, tests=True)
+        return snapshot_plans(state, [plan])[0], recorded_matches(state, plan.spec.plan)
+
+    plan_rows, matches = await read_state(call, read_test, query)
+    view, plan = _abtest_view(plan_rows), plan_rows.plan
+    points = await asyncio.to_thread(llr_history, matches, view.b, plan_sprt(plan), plan.spec.error_milli / 1000)
+    return SprtHistory(view.test_id, view.sprt, view.pairs, points)
 
 
 @router.get("/abtest/list", dependencies=[READ])

@@ -1,47 +1,61 @@
-"""Routes that start gating matches (gauntlets) and list their results."""
+"""Routes that start and cancel gating matches (gauntlets) and list their results."""
 
 from __future__ import annotations
+
+import asyncio
 
 from fastapi import APIRouter
 from msgspec.structs import replace
 
+from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.match_plans import page_of_tests
 from ringrift_cluster.api.admission.players import PlayerNameResolver, short_names
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_command, new_resource_id, record_audit_event
+from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
+from ringrift_cluster.api.writes import commit_command, commit_with_audit_event, new_resource_id, record_audit_event
 from ringrift_cluster.controllers.evaluation import calibration
-from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command
+from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
-from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
+from ringrift_cluster.protocol.gauntlets import (
+    GauntletCancel,
+    GauntletFilter,
+    GauntletList,
+    GauntletQuery,
+    GauntletRun,
+    Statistic,
+    Thoroughness,
+)
 from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine import queries
-from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
-from statemachine.evaluation.samples import build_sample
+from statemachine.evaluation.samples import ScoreSample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.schema.matches import Match
 from statemachine.state import State
 
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 
-def sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+def _calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
     config = state.config(gauntlet.spec.config)
     calibrated = calibration.read(state, config, gauntlet) if config else None
-    sample = build_sample(gauntlet.tally, gauntlet.histogram)
-    reading = sprt.evaluate_sprt(gauntlet, calibrated.equal if calibrated else None)
-    elo_difference = estimate_elo_difference(
-        sample.calibrated_against(calibrated.equal) if calibrated else sample, INTERVAL_ERROR
-    )
-    sprt_values = (reading.llr, reading.lower, reading.upper)
-    return Statistic(
-        *(round(x, 3) for x in sprt_values),
-        *(round(x, 1) for x in (elo_difference.elo, elo_difference.low, elo_difference.high)),
-    )
+    return calibrated.equal if calibrated else None
+
+
+def sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+    test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, _calibration_sample(state, gauntlet))
+    estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
+    llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
+    elo, low, high = (round(x, 1) for x in (estimate.elo, estimate.low, estimate.high))
+    return Statistic(llr, lower, upper, elo, low, high, pair_counts(sample))
 
 
 CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
@@ -77,8 +91,9 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 
     Mode `quick` plays 20 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
 
-    With the default bounds, a candidate is accepted if it scores at least 16 points of 20, 35 of 50, or 62 of 100. It
-    is rejected if it scores at most 4, 20 or 47 points, respectively. Any score in between is `inconclusive`.
+    With the default bounds, a candidate is accepted if it wins at least 19 games of 20, 35 of 50, or 63 of 100. It
+    is rejected if it wins at most 3, 20 or 47 games, respectively. Any score in between is `inconclusive`. These
+    figures assume independent games without draws, and feature level 4.
 
     A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
     nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at
@@ -105,3 +120,45 @@ def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
     }
     readings = {gauntlet.spec.gauntlet: sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     return GauntletList(gauntlets, after, readings, short_names(state, models, None))
+
+
+def _find_gauntlet(state: State, name: str) -> Gauntlet:
+    """Return the gauntlet with ID `name`, or the newest if `name` is empty. Raises Problem if there is none."""
+    gauntlet = state.gauntlets.get(name or next(reversed(state.gauntlets), ""))
+    if gauntlet is None:
+        unknown = f"unknown gauntlet {name!r}{similar_ids_hint(name, reversed(state.gauntlets))}"
+        raise Problem(Code.NOT_FOUND, unknown if name else "no gauntlet has been started yet")
+    return gauntlet
+
+
+@router.get("/gauntlet/history", dependencies=[READ])
+async def history(call: CurrentCall, query: Query[GauntletQuery]) -> SprtHistory:
+    """Get the log-likelihood ratio and the Elo estimate of a gating match over time."""
+
+    def read_test(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
+        gauntlet = _find_gauntlet(state, query.gauntlet_id)
+        return gauntlet, _calibration_sample(state, gauntlet), recorded_matches(state, gauntlet.spec.gauntlet)
+
+    gauntlet, equal, matches = await read_state(call, read_test, query)
+    test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, equal)
+    points = await asyncio.to_thread(llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
+    return SprtHistory(gauntlet.spec.gauntlet, sprt_status(test, sample), pair_counts(sample), points)
+
+
+@router.post("/gauntlet/cancel", dependencies=[ADMIN])
+async def cancel(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
+    """Cancel a running gating match.
+
+    The match becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor
+    rejected. If the opponent was the champion, the candidate is tested again later, as after a failed match.
+    """
+
+    def build_command(state: State) -> ConcludeGauntlet:
+        gauntlet, level = _find_gauntlet(state, body.gauntlet_id), state.cluster.feature_level
+        if level < 2:
+            # Below feature level 2, an abandoned match rejects its candidate.
+            raise Problem(Code.INVALID, f"cancelling a gauntlet {level_required_message(2, level)}")
+        note = f"cancelled: {body.reason}" if body.reason else "cancelled"
+        return conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
+
+    return await commit_with_audit_event(call, await read_state(call, build_command))

@@ -256,7 +256,11 @@ def parse_participants(body: SshTournamentRun) -> list[str]:
     names: list[str] = []
     for name in requested.split(",", MAX_PARTICIPANTS) if isinstance(requested, str) else requested:
         if bounds := re.fullmatch(r"D(\d{1,3})-D(\d{1,3})", name.strip()):
-            names += [f"D{tier}" for tier in range(int(bounds[1]), int(bounds[2]) + 1)]
+            first, last = int(bounds[1]), int(bounds[2])
+            if first > last:
+                message = f"invalid tier range {bounds[0]!r}: the lower tier must come first; use D{last}-D{first}"
+                raise Problem(Code.INVALID, message)
+            names += [f"D{tier}" for tier in range(first, last + 1)]
         else:
             names.append(name.strip())
         if len(names) > MAX_PARTICIPANTS:

@@ -5,13 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from msgspec import UNSET, UnsetType
+
+from executors.text import numbers
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.render.format import shorten_digest
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.sprt import (
+    format_elo,
+    format_elo_interval,
+    format_llr,
+    format_sprt_history,
+    is_measured,
+)
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.protocol.abtests import AbTest, NewAbTest
+from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.match_plans import PlanFilter
+from ringrift_cluster.protocol.sprt import SprtBounds
 
 app = Group(help="Compare two models, or one model with two search settings.")
 
@@ -27,26 +38,65 @@ def start(
     config: Config,
     model_a: Annotated[str, Argument(help=PLAYER, names="model")],
     model_b: Annotated[str, Argument(help="Second player, in the same format.", names="model")],
-    games: Annotated[int, Option(help="Maximum number of games.", min=2)] = 1_000,
+    games: Annotated[
+        int | None, Option(help="Maximum number of games. Default: 1000, or 1000000 with --sprt.", min=2)
+    ] = None,
     fixed: Annotated[bool, Option("--fixed", help="Play all games, even if the result is clear earlier.")] = False,
-    elo: Annotated[int, Option(help="Smallest Elo difference to detect.", min=1, max=4_000)] = 35,
-    confidence: Annotated[float, Option(help="Required confidence level.", min=0.501, max=0.999)] = 0.95,
+    elo: Annotated[
+        int | None,
+        Option(
+            help=f"Smallest Elo difference that the two-sided test detects. Default: {DEFAULT_ELO}.", min=1, max=4_000
+        ),
+    ] = None,
+    sprt: Annotated[
+        str | None,
+        Option(
+            help="Run a one-sided SPRT of the first player's Elo advantage: ELO0,ELO1, such as 0,2 or -1.75,0.25. "
+            "Append ,ALPHA,BETA to set the two error rates separately."
+        ),
+    ] = None,
+    normalized: Annotated[
+        bool, Option("--normalized", help="Read --sprt as normalized Elo instead of logistic Elo.")
+    ] = False,
+    confidence: Annotated[
+        float, Option(help="Required confidence level. The error rates are 1 minus this value.", min=0.501, max=0.999)
+    ] = 0.95,
     test_id: Annotated[str | None, Option("--id", help="Test ID. Reusing an ID does not start a second test.")] = None,
     description: Annotated[str, Option(help="Purpose of the test.")] = "",
 ) -> None:
     """Measure the Elo difference between two players."""
+    if sprt is not None and (fixed or elo is not None):
+        raise fail(f"--sprt cannot be combined with {'--fixed' if fixed else '--elo'}; remove one of them.", EXIT_USAGE)
     request = NewAbTest(
         test_id=test_id,
         config=config,
         model_a=model_a,
         model_b=model_b,
-        target_games=games,
+        target_games=games or UNSET,
         fixed=fixed,
-        elo=elo,
+        elo=elo or DEFAULT_ELO,
+        sprt=_parse_sprt_option(sprt, round(1 - confidence, 3), normalized=normalized),
         confidence_threshold=confidence,
         description=description,
     )
     call.emit(call.client.abtest_start(request), _format_test_started)
+
+
+def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:
+    """Parse the value of `--sprt`, or exit with a usage error. Brackets, as in `[0, 2]`, are ignored."""
+    if text is None:
+        if normalized:
+            raise fail("--normalized requires SPRT bounds; add --sprt ELO0,ELO1.", EXIT_USAGE)
+        return UNSET
+    expected = "expected ELO0,ELO1 with ELO0 < ELO1, such as 0,2 or -1.75,0.25, optionally followed by ,ALPHA,BETA"
+    try:
+        values = [numbers.parse_finite_number(part.strip()) for part in text.strip(" []{}<>()").split(",")]
+    except ValueError:
+        values = []
+    if len(values) not in (2, 4) or values[0] >= values[1]:
+        raise fail(f"invalid --sprt {text!r}: {expected}.", EXIT_USAGE)
+    alpha, beta = values[2:] or (error_rate, error_rate)
+    return SprtBounds(values[0], values[1], normalized, alpha, beta)
 
 
 @app.command("show")
@@ -54,8 +104,15 @@ def show(
     call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID. Default: the newest test.", ids="abtest")] = "",
 ) -> None:
-    """Show the current result of an A/B test."""
-    call.emit(call.client.abtest(test_id), _format_test_details)
+    """Show the current result of an A/B test, its pair counts, and its log-likelihood ratio (LLR) over time."""
+
+    def format_test(test: AbTest) -> Iterable[Printable]:
+        yield from _format_test_details(test)
+        # Nodes of earlier releases report no start time and have no history route.
+        if test.started_at_ms:
+            yield from format_sprt_history(call.client.abtest_history(test.test_id))
+
+    call.emit(call.client.abtest(test_id), format_test)
 
 
 def _format_test_started(value: AbTest) -> Iterable[Printable]:
@@ -65,18 +122,22 @@ def _format_test_started(value: AbTest) -> Iterable[Printable]:
 
 def _format_test_details(value: AbTest) -> Iterable[Printable]:
     a, b = (shorten_digest(value.names[player]) for player in (value.a, value.b))
-    yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}"
+    jobs = f"; running jobs: {value.running_jobs}" if value.running_jobs else ""
+    yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}{jobs}"
     if value.description:
         yield value.description
     yield f"{a} against {b}: {value.wins_a} won, {value.draws} drawn, {value.wins_b} lost"
     if value.games:
         level = f"{100 * value.confidence:.3g} %"
-        interval = f"{level} confidence interval {value.elo_low:+.0f} to {value.elo_high:+.0f}"
-        yield f"{a} relative to {b}: {value.elo:+.0f} Elo, {interval}"
+        interval = f"{level} confidence interval {format_elo_interval(value.elo_low, value.elo_high)}"
+        elo = f"{format_elo(value.elo, value.elo_low, value.elo_high)} Elo"
+        estimate = elo if is_measured(value.elo) else f"no finite Elo estimate at a score of {100 * value.score:.0f} %"
+        yield f"{a} relative to {b}: {estimate}, {interval}"
 
 
 def _format_elo_difference(value: AbTest) -> str:
-    return f"{value.elo:+.0f} ({value.elo_low:+.0f} to {value.elo_high:+.0f})" if value.games else ""
+    interval = value.elo_low, value.elo_high
+    return f"{format_elo(value.elo, *interval)} ({format_elo_interval(*interval)})" if value.games else ""
 
 
 @app.command("list")
@@ -88,9 +149,10 @@ def listing(
 ) -> None:
     """List A/B tests, newest first."""
     page = call.client.abtests(PlanFilter(config=config, status=status, limit=limit))
-    columns = "test=test_id config status a b games elo_of_a verdict"
+    columns = "test=test_id config status a b games elo_of_a llr verdict"
     players = {"a": lambda row: row.names[row.a], "b": lambda row: row.names[row.b]}
-    call.emit_list(page, columns, {**players, "elo_of_a": _format_elo_difference}, config=config)
+    statistics = {"elo_of_a": _format_elo_difference, "llr": lambda row: format_llr(row.sprt) if row.sprt else ""}
+    call.emit_list(page, columns, {**players, **statistics}, config=config)
 
 
 @app.command("cancel")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, fail
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.id_prefixes import all_pages, expand_id_prefix
-from ringrift_cluster.cli.render.output import format_start_result
+from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_sprt_history
 from ringrift_cluster.cli.render.table import Cells
+from ringrift_cluster.client.errors import NotFound
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.tallies import total_games, wins_draws_losses
@@ -26,7 +29,7 @@ def start(
     config: Config,
     mode: Annotated[
         Thoroughness,
-        Option(help="Match length: 20, 50 or 100 games, enough to detect a difference of 240, 150 or 85 Elo."),
+        Option(help="Match length: 20, 50 or 100 games, enough to detect a difference of 510, 150 or 90 Elo."),
     ] = Thoroughness.STANDARD,
     model: Annotated[
         str | None, Option(help="The candidate model, such as g12. Default: the newest candidate.", names="model")
@@ -68,14 +71,32 @@ def listing(
 
 @app.command("show")
 def show(call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
-    """Show the result of one gauntlet."""
+    """Show the result of one gauntlet, its pair counts, and its log-likelihood ratio (LLR) over time."""
     gauntlet_id = expand_id_prefix(call.client, "gauntlet", gauntlet_id)
     for page in all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
             call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _table_cell_formatters(page))
+            # Nodes of earlier releases have no history route.
+            with suppress(NotFound):
+                if not call.as_json:
+                    call.emit(call.client.gauntlet_history(gauntlet_id), format_sprt_history)
             return
     raise fail(f"the gauntlet {gauntlet_id!r} does not exist; see `ringrift-node gauntlet list`.", EXIT_NOT_FOUND)
+
+
+@app.command("cancel")
+def cancel(
+    call: CliContext,
+    gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.", ids="gauntlet")],
+    reason: Reason = "",
+) -> None:
+    """Cancel a running gauntlet.
+
+    The candidate is neither promoted nor rejected. If the opponent was the champion, the candidate is tested again
+    later.
+    """
+    call.emit(call.client.gauntlet_cancel(gauntlet_id, reason), outcome_renderer(f"{gauntlet_id} is cancelled"))
 
 
 def _table_cell_formatters(page: GauntletList) -> Cells:
@@ -89,9 +110,11 @@ def _table_cell_formatters(page: GauntletList) -> Cells:
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "games": lambda row: total_games(row.tally),
         "won-drawn-lost": lambda row: "-".join(map(str, wins_draws_losses(row.tally))),
-        "elo": lambda row: f"{estimate.elo:+.0f}" if (estimate := reading(row)) else "",
+        "elo": lambda row: (
+            format_elo(estimate.elo, estimate.elo_low, estimate.elo_high) if (estimate := reading(row)) else ""
+        ),
         "95_%": lambda row: (
-            f"{estimate.elo_low:+.0f} to {estimate.elo_high:+.0f}" if (estimate := reading(row)) else ""
+            format_elo_interval(estimate.elo_low, estimate.elo_high) if (estimate := reading(row)) else ""
         ),
         "note": lambda row: row.evidence.note if row.evidence else "",
     }

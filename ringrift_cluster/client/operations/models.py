@@ -7,7 +7,7 @@ from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
-from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun
+from ringrift_cluster.protocol.gauntlets import GauntletCancel, GauntletFilter, GauntletList, GauntletQuery, GauntletRun
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding, Voiding
 from ringrift_cluster.protocol.models import (
     Keeping,
@@ -19,6 +19,7 @@ from ringrift_cluster.protocol.models import (
     Remaking,
     Rollback,
 )
+from ringrift_cluster.protocol.sprt import SprtHistory
 
 
 class ModelOperations(Resource):
@@ -64,6 +65,16 @@ class ModelOperations(Resource):
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
         """List the gating matches that match a filter."""
         return self.session.get("/gauntlet/results", GauntletList, query)
+
+    @operation
+    def gauntlet_history(self, gauntlet_id: str = "") -> Flow[SprtHistory]:
+        """Return the log-likelihood ratio and the Elo estimate of a gating match over time (default: the newest)."""
+        return self.session.get("/gauntlet/history", SprtHistory, GauntletQuery(gauntlet_id=gauntlet_id))
+
+    @operation
+    def gauntlet_cancel(self, gauntlet_id: str, reason: str = "") -> Flow[Outcome]:
+        """Cancel a running gating match. Its candidate is neither promoted nor rejected."""
+        return self.session.command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
 
     @operation
     def elo(self, query: RankingQuery = RankingQuery()) -> Flow[RankingTable]:

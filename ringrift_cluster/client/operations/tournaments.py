@@ -15,6 +15,7 @@ from ringrift_cluster.protocol.searches import (
     SearchReport,
     SearchStart,
 )
+from ringrift_cluster.protocol.sprt import SprtHistory
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,
     SshTournamentCancel,
@@ -72,6 +73,11 @@ class TournamentOperations(Resource):
     def abtest(self, test_id: str = "") -> Flow[AbTest]:
         """Return the status and results of an A/B test (default: the newest)."""
         return self.session.get("/abtest/status", AbTest, AbTestQuery(test_id=test_id))
+
+    @operation
+    def abtest_history(self, test_id: str = "") -> Flow[SprtHistory]:
+        """Return the log-likelihood ratio and the Elo estimate of an A/B test over time (default: the newest)."""
+        return self.session.get("/abtest/history", SprtHistory, AbTestQuery(test_id=test_id))
 
     @operation
     def abtests(self, query: PlanFilter = PlanFilter()) -> Flow[AbTestList]:

@@ -63,6 +63,7 @@ EXPECTED = {
     "POST /tournament/result": 404,
     "POST /tournament/cancel": 404,
     "GET /abtest/status": 404,
+    "GET /abtest/history": 404,
     "POST /abtest/result": 404,
     "POST /abtest/cancel": 404,
     "POST /work/start": 404,

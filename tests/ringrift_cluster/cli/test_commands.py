@@ -303,6 +303,7 @@ def test_all_commands_are_called_by_some_test() -> None:
     others |= {path for path in ALL if path[0] == "fleet"}  # test_fleet.py
     others |= {path for path in ALL if path[0] == "workload"}  # test_workload.py, test_versions.py
     others |= {("nodes", "show"), ("jobs", "show"), ("gauntlet", "show")}  # test_conventions.py
+    others |= {("gauntlet", "cancel")}  # test_sprt.py
     others |= {("ssh-tournament", "list"), ("settings", "list")}  # test_conventions.py
     # An alias runs the same function as its command, and a group alone runs its `list` command.
     standard = {tuple(alias.split()): tuple(name.split()) for alias, name in cli_names.COMMANDS.items()}

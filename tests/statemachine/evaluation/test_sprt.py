@@ -10,7 +10,7 @@ import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.evaluation.samples import build_sample
-from statemachine.evaluation.sprt import MIN_VARIANCE, evaluate_sprt, log_likelihood_ratio, wald_bounds
+from statemachine.evaluation.sprt import MIN_VARIANCE, evaluate_sprt, gauntlet_sprt, log_likelihood_ratio
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of
@@ -77,7 +77,7 @@ def test_identical_groups_use_a_minimum_variance():
 
 
 def test_bounds_are_walds():
-    lower, upper = wald_bounds(SPEC)
+    lower, upper = gauntlet_sprt(gauntlet((0, 0, 1, 0, 0))).bounds
     assert (lower, upper) == (pytest.approx(math.log(0.05 / 0.95)), pytest.approx(math.log(0.95 / 0.05)))
 
 

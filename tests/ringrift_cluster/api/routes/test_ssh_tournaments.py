@@ -117,6 +117,7 @@ async def test_a_dry_run_shows_its_shards_and_adds_nothing(client: httpx.AsyncCl
         ({"template": "none"}, 404, "template/none"),
         ({"tiers": "D1"}, 400, "D1"),
         ({"tiers": "D1,D1"}, 400, "D1, D1"),
+        ({"tiers": "a,b,D5-D1"}, 400, "D1-D5"),
         ({"tiers": ""}, 400, "participants"),
         ({"participants": ["a", "b"]}, 400, "tiers"),
         ({"tiers": "D1-D100"}, 400, "4950"),

@@ -1,0 +1,110 @@
+"""One-sided A/B tests, LLR histories and cancelled gauntlets, through the command line and the API."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from ringrift_cluster.api.sprt_views import MAX_POINTS
+from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval
+from ringrift_cluster.client import Client
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.matches import VoidMatch
+from statemachine.commands.peers import JoinPeer
+from statemachine.commands.plans import RecordMeeting
+from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.types import MatchResult, PeerFacts, Tally
+from tests.support.feeding import Voter
+from tests.support.state_machine import digest_of, model_file, pairs
+
+CONFIG = "connect4_2p"
+START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
+
+
+@pytest.fixture(autouse=True)
+def _seeded(cli: Any, voter: Voter) -> None:
+    facts = PeerFacts(cpu_slots=4, feature_level=4)
+    voter.run(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
+    cli("settings", "seed", "demo")
+
+
+def complete(voter: Voter, item: AddWork, **result: Any) -> None:
+    voter.run(item, ClaimWork(f"claim-{item.work}", "worker", (item.work_type,)))
+    job = voter.machine.state.jobs[f"{item.work}.1"]
+    voter.run(CompleteJob(job.job, job.fence, **result))
+
+
+def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: Voter, url: str) -> None:
+    cli(*START, "--sprt", "-1.75,0.25", "--normalized")
+    results = [pairs("heuristic", "random", wins=2, draws=1), pairs("random", "heuristic", wins=1)] * 125
+    voter.run(
+        *(RecordMeeting(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
+    )
+    test = json.loads(cli("abtest", "show", "t", "--json"))
+    assert (test["pairs"], test["target_games"]) == ([125, 0, 124, 0, 248], 10**6)
+    expected = {"method": "one-sided", "exact": True, "elo0": -1.75, "elo1": 0.25, "normalized": True}
+    assert expected.items() <= test["sprt"].items()
+    with Client(url) as client:
+        points = client.abtest_history("t").points
+    assert (len(points), points[-1].games, points[-1].llr) == (MAX_POINTS, 994, test["sprt"]["llr"])
+    assert [point.games for point in points] == sorted({point.games for point in points})
+    text = cli("abtest", "show")
+    assert f"{test['sprt']['llr']:.2f} (-2.94, 2.94)" in text
+    assert "125 0 124 0 248" in text
+
+
+@pytest.mark.parametrize(
+    ("wins", "losses", "winner", "decision"), [(99, 0, "heuristic", "H1"), (0, 99, "random", "H0")]
+)
+def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, winner, decision) -> None:
+    cli(*START, "--sprt", "[0, 20]")
+    voter.run(RecordMeeting("m", "t", "test", pairs("heuristic", "random", wins, losses)))
+    voter.run(*advance_match_plans(voter.machine.state))
+    test = json.loads(cli("abtest", "show", "--json"))
+    assert (test["status"], test["winner"], test["verdict"][:2]) == ("completed", winner, decision)
+    assert "2000" not in cli("abtest", "show") + cli("abtest", "list")
+
+
+def test_released_options_start_a_two_sided_test(cli: Any) -> None:
+    test = json.loads(cli(*START, "--elo", "10", "--json"))
+    assert (test["sprt"]["method"], test["sprt"]["elo1"], test["target_games"]) == ("two-sided", 10, 1_000)
+    assert json.loads(cli(*START[:-1], "fixed", "--fixed", "--json"))["sprt"] is None
+
+
+def test_invalid_sprt_options_start_nothing(cli: Any, voter: Voter) -> None:
+    for options in ("2,0", "2", "0,nan", "0,1,5", "0,2 --fixed", "0,2 --elo 35"):
+        assert "--sprt" in cli(*START, "--sprt", *options.split(), code=2)
+    assert "--sprt" in cli(*START, "--normalized", code=2)
+    for options, value in (("0,0.0005", "0.0005"), ("0,300 --normalized", "200"), ("0,2,0.5,0.05", "alpha")):
+        assert value in cli(*START, "--sprt", *options.split(), code=1)
+    assert not voter.machine.state.plans
+
+
+def test_a_gauntlet_shows_its_history_and_can_be_cancelled(cli: Any, voter: Voter, url: str) -> None:
+    model = digest_of("new")
+    complete(voter, AddWork("train", "training", CONFIG), outputs=(model_file("new"),))
+    voter.run(StartGauntlet("gate", CONFIG, model, "random"))
+    for name, opponent, wins, losses in (("e0", "random", 100, 0), ("e1", "heuristic", 3, 3), ("e2", "random", 99, 1)):
+        result = MatchResult(f"{model}@policy-only", opponent, (Tally(1, 1, wins, losses, 0),), (losses, 0, wins))
+        complete(voter, AddWork(name, "evaluation", CONFIG, gauntlet="gate"), match=result)
+    with Client(url) as client:
+        history = client.gauntlet_history()
+    assert [(point.games, round(point.llr)) for point in history.points] == [(100, 18), (200, 36)]
+    text = cli("gauntlet", "show", "gate")
+    assert "35.86" in text
+    assert "2000" not in text
+    cli("gauntlet", "cancel", "ga", "--reason", "wrong opponent")
+    state = voter.machine.state
+    assert (state.gauntlets["gate"].status, state.models[model].status) == ("abandoned", "candidate")
+    cli("gauntlet", "cancel", "unknown", code=5)
+
+
+def test_clamped_elo_values_are_printed_as_open_intervals() -> None:
+    assert (format_elo(0.44, -1.3, 2.2), format_elo(56.1, 14, 98)) == ("+0.4", "+56")
+    assert format_elo_interval(712.2, 1999.9999) == "+712 or more"
+    assert format_elo_interval(-2000, -712.2) == "-712 or less"
