@@ -30,6 +30,7 @@ SEED ?= 1
 FROM ?= 8facab5
 ARGS ?=
 EXAMPLES ?= 100
+MERMAID := 12.4.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
@@ -76,6 +77,19 @@ snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
 
 reference: $(STAMP) ## regenerate the reference pages of the manual from the code
 	$(BIN)/python -m tests.reference
+
+docs: .venv-docs/bin/zensical docs/assets/mermaid.min.js ## build the manual as a website in site/; needs npm for the diagrams
+	.venv-docs/bin/zensical build --clean --strict
+	@echo "== view it with: $(PYTHON) -m http.server --bind 127.0.0.1 --directory site"
+
+.venv-docs/bin/zensical:
+	$(PYTHON) -m venv .venv-docs
+	.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check 'zensical>=0.1.6,<0.2'
+
+docs/assets/mermaid.min.js: | .venv-docs/bin/zensical
+	@command -v npm >/dev/null || { echo "npm was not found; install Node.js, which make docs needs to download Mermaid"; exit 1; }
+	cd .venv-docs && tar -xzf "$$(npm pack --silent mermaid@$(MERMAID))" package/dist/mermaid.min.js
+	mv .venv-docs/package/dist/mermaid.min.js $@
 
 checks: $(STAMP)
 	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint state
@@ -177,4 +191,4 @@ $(VENV)/.bench: pyproject.toml constraints.txt
 	@touch $@
 
 clean: ## remove the virtual environments, caches and demo data
-	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage
+	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage site

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from tests.reference import client, commands, monitoring, rest_api, settings
+from tests.reference import client, commands, monitoring, project_file, rest_api, settings
 
 DIRECTORY = Path(__file__).resolve().parents[2] / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -15,6 +15,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "exit-codes.md": commands.exit_codes_page,
     "node-configuration.md": settings.node_page,
     "cluster-settings.md": settings.cluster_page,
+    "ringrift-toml.md": project_file.page,
     "rest-api.md": rest_api.page,
     "python-client.md": client.page,
     "metrics.md": monitoring.metrics_page,

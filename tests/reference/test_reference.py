@@ -55,3 +55,8 @@ def test_every_page_that_the_source_names_exists(source: str) -> None:
     pages = set(re.findall(r"\bdocs/[\w/-]+\.md", source))
     assert pages
     assert {page for page in pages if not (ROOT / page).is_file()} == set()
+
+
+def test_the_navigation_lists_every_page_once() -> None:
+    listed = re.findall(r"- ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), flags=re.MULTILINE)
+    assert sorted(listed) == sorted(str(page.relative_to(ROOT / "docs")) for page in (ROOT / "docs").rglob("*.md"))
