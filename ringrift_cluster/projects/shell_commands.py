@@ -9,9 +9,11 @@ from __future__ import annotations
 import re
 import shlex
 import textwrap
+import unicodedata
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 
+from executors.text.files import ASCII_REPLACEMENTS
 from ringrift_cluster.projects.manifest_tables import BuildCommands
 
 _PYTHON = re.compile(r"python3?")
@@ -69,6 +71,8 @@ def _scan(text: str) -> Iterator[tuple[str, str]]:
         if quote in ("'", "#") and unit[0] in "\\$":
             unit = unit[0]
         position += len(unit)
+        if not quote and not unit.isascii() and len(unit) == 1:
+            _refuse_typographic_character(unit, starts_word=previous in _WORD_SEPARATORS)
         if quote and unit == ("\n" if quote == "#" else quote):
             yield unit, "" if quote == "#" else quote
             quote = ""
@@ -79,6 +83,14 @@ def _scan(text: str) -> Iterator[tuple[str, str]]:
         previous = unit
     if quote in ("'", '"'):
         raise ValueError(f"a quotation has no closing {quote}")
+
+
+def _refuse_typographic_character(character: str, *, starts_word: bool) -> None:
+    """Raise ValueError for a character that a word processor substitutes for a space, a quote or an option's dash."""
+    replacement = "a plain space" if character.isspace() else starts_word and ASCII_REPLACEMENTS.get(ord(character))
+    if replacement:
+        name = unicodedata.name(character, "a character").lower()
+        raise ValueError(f"found {name} (U+{ord(character):04X}); replace it with {replacement}, or quote it")
 
 
 def _split_command_line(text: str) -> list[str]:

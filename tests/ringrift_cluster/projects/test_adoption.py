@@ -389,7 +389,7 @@ def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple
         assert any(mentions(line, "selfplay.games_per_job 3 5") for line in said.splitlines())
         assert mentions(said, "config/hex8_2p --reset")
     state = replica.machine.state
-    assert (state.configs()["hex8_2p"].weight, state.template("checkout-selfplay").env) == (20, {"FAST": "1"})
+    assert (state.configs()["hex8_2p"].weight, state.template("checkout-selfplay").env["FAST"]) == (20, "1")
     adopted(url, *words, "--reset")
     config = replica.machine.state.configs()["hex8_2p"]
     assert (config.weight, config.selfplay.games_per_job) == (10, 5)

@@ -59,6 +59,8 @@ INVALID_VALUES = [
     [
         *INVALID_VALUES,
         ("'(?P<wins>\\d+) won, (?P<losses>\\d+) lost, (?P<draws>\\d+) drawn'", '"(?P<wins>\\d+)"', "single quotes"),
+        ("python model.py", "python\u00a0model.py", "[initial] U+00A0"),
+        ("model.py --seed", "model.py \u2013seed", "[initial] U+2013"),
         ("#:schema", "```toml\n#", "Markdown"),
         ("configs =", "configs =\u00a0", "U+00A0"),
         ('glob = "games.jsonl"', 'glob = "{out}/*.jsonl"', "[selfplay] relative {out}"),
