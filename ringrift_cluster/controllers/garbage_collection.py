@@ -1,4 +1,4 @@
-"""Decides which artifacts have expired, based only on the cluster state. See docs/retention.md for the rules."""
+"""Decides which artifacts have expired, based only on the cluster state. See docs/operations/retention.md."""
 
 from __future__ import annotations
 
