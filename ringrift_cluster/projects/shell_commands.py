@@ -41,6 +41,19 @@ _OPTIONS_WITH_VALUE = frozenset(
 )
 
 
+class ShellSyntaxError(ValueError):
+    """A command that runs without a shell contains shell syntax."""
+
+
+def needs_shell(run: str) -> bool:
+    """Return whether a command line is valid only with `shell = true`."""
+    try:
+        stage_argv(run, shell=False)
+    except ValueError as error:
+        return isinstance(error, ShellSyntaxError)
+    return False
+
+
 def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
     """Return the argument list of a stage's `run`. Raises ValueError."""
     if shell:
@@ -97,7 +110,7 @@ def _split_command_line(text: str) -> list[str]:
     """Split a command line into arguments. Raises ValueError if it contains syntax that only a shell interprets."""
     units = [(unit, quote) for unit, quote in _scan(text) if unit != "\\\n"]
     if any(quote == "#" for _, quote in units):
-        raise _needs_shell("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
+        raise _shell_syntax_error("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
     # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
     unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
     expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
@@ -107,18 +120,20 @@ def _split_command_line(text: str) -> list[str]:
         r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded
     )
     if syntax:
-        raise _needs_shell(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
+        raise _shell_syntax_error(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
     if words and (_ASSIGNMENT.match(words[0]) or words[0] in _SHELL_BUILTINS):
-        raise _needs_shell(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
+        raise _shell_syntax_error(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
     # Further lines are arguments if they are indented or start with an option or a placeholder.
     if second_command := re.search(r"\n(?:[ \t]*(python[0-9.]*)\s|([^\s{_-]\S*))", unquoted):
         name = second_command[1] or second_command[2]
-        raise _needs_shell(f"the second command (`{name}`)", ", or end the previous line with \\")
+        raise _shell_syntax_error(f"the second command (`{name}`)", ", or end the previous line with \\")
     return words
 
 
-def _needs_shell(syntax: str, alternative: str) -> ValueError:
-    return ValueError(f"{syntax} needs a shell, but the command runs without one; add `shell = true`{alternative}")
+def _shell_syntax_error(syntax: str, alternative: str) -> ShellSyntaxError:
+    return ShellSyntaxError(
+        f"{syntax} needs a shell, but the command runs without one; add `shell = true`{alternative}"
+    )
 
 
 def _bash_argv(script: str) -> list[str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from ringrift_cluster.projects import manifest
+from ringrift_cluster.projects import manifest, shell_commands
 from ringrift_cluster.projects.manifest import BadProject
 
 DEFAULT_SUMMARY_PATTERN = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
@@ -41,6 +41,7 @@ def prompt_for_stages(checkout: Path) -> None:
     for stage in QUESTIONS:
         while True:
             table = _prompt_for_stage(stage)
+            table["shell"] = shell_commands.needs_shell(table["run"])
             try:
                 manifest.validate_stage_table(stage, table, checkout)
             except (BadProject, ValueError) as error:
@@ -53,6 +54,7 @@ def prompt_for_stages(checkout: Path) -> None:
         lines += [
             "",
             f"[{stage}]",
+            *(["shell = true"] if table["shell"] else []),
             *(f"{name} = {_toml_string(table[name])}" for name in ("run", "summary") if table[name]),
         ]
         lines += [f"outputs = [{{ {rule} }}]" for rule in rules]

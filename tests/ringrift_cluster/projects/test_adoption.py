@@ -456,7 +456,7 @@ def test_somebody_who_has_no_file_is_asked_for_the_stages(
     (checkout / manifest.FILE).unlink()
     monkeypatch.setattr(wizard, "should_run_wizard", lambda where: not (where / manifest.FILE).exists())
     answers = (
-        *("hex8_2p", "python init.py {out}/model.pt", "*.pt"),
+        *("hex8_2p", "true && python init.py {out}/model.pt", "*.pt"),
         *("python play.py {model} {out}/games.txt", "*.txt", "line"),
         *("python play.py {modle} {out}/games.txt", "*.txt", ""),
         *("python play.py {model} {out}/games.txt", "*.txt", "(?P<games>[0-9]+) played"),

@@ -67,7 +67,8 @@ def update(
             selected_version = setting_changes.selected_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
-                if packed.version.build and trial is None and projects[name].find(packed.version.digest) is None:
+                known = projects[name].find(packed.version.digest)
+                if packed.version.build and trial is None and (known is None or known.build != packed.version.build):
                     # Test the build locally, because a version that no node can build would block all new work.
                     code_versions.unpack(local_project, packed, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)
