@@ -58,6 +58,7 @@ from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
+    JoinEphemeralPeer,
     JoinPeer,
     LeavePeer,
     RecordHeartbeats,
@@ -67,7 +68,13 @@ from statemachine.commands.peers import (
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
-from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from statemachine.commands.tokens import (
+    CreateEphemeralJoinToken,
+    CreateToken,
+    RedeemToken,
+    RevokeJoinToken,
+    RevokeToken,
+)
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
@@ -86,6 +93,7 @@ Handler = Callable[[Txn, Any], Any]
 
 HANDLERS: dict[type[Struct], Handler] = {
     JoinPeer: peers.register_node,
+    JoinEphemeralPeer: peers.register_ephemeral_node,
     RecordHeartbeats: peers.record_heartbeats,
     VouchForPeer: peers.record_indirect_contact,
     LeavePeer: peers.record_node_departure,
@@ -135,6 +143,8 @@ HANDLERS: dict[type[Struct], Handler] = {
     ConfigureVoters: cluster_control.configure_voters,
     RaiseFeatureLevel: cluster_control.raise_feature_level,
     CreateToken: tokens.create_token,
+    CreateEphemeralJoinToken: tokens.create_ephemeral_join_token,
+    RevokeJoinToken: tokens.revoke_join_token,
     RevokeToken: tokens.revoke_token,
     RedeemToken: tokens.redeem_join_token,
     RecordAct: cluster_control.record_audit_event,

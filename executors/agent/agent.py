@@ -21,12 +21,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import httpx
 from msgspec.structs import replace
@@ -34,7 +33,9 @@ from msgspec.structs import replace
 from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
 from executors.agent.clones import check_data_directory
+from executors.agent.concurrency import run_until_first_done
 from executors.agent.context import AgentContext, AgentOptions
+from executors.agent.departure import Departure, require_ephemeral_support
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
 from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL, ProgramFailureTracker
@@ -66,6 +67,7 @@ from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from executors.tracking import recorder
 from statemachine.replica import Replica, ReplicaError
+from statemachine.schema.peers import STOPPING
 
 log = logging.getLogger(__name__)
 
@@ -75,15 +77,8 @@ log = logging.getLogger(__name__)
 PAUSE_FACTOR = 9
 #: Minimum pause between reconciliation passes. On a busy cluster, every Raft log entry would trigger a pass.
 MIN_PAUSE_S = 0.02
-#: Timeout for the final check for a preemption notice during shutdown.
-FINAL_NOTICE_TIMEOUT_S = 2.0
-#: Before stopping its jobs, a node waits up to this long for the cluster to acknowledge that it accepts no new jobs.
-NOT_READY_ACK_TIMEOUT_S = 2.0
 #: Intervals for reading the loss values of training jobs and for checking one old loss file.
 LOSS_POLL_INTERVAL_S, LOSS_REPAIR_INTERVAL_S = 3.0, 60.0
-SHUTDOWN_REASON = "the node process is stopping"
-#: Time limit for copying artifacts to other nodes when the machine is being preempted.
-EVACUATION_TIMEOUT_S = 30.0
 #: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
 CANCELLED_CLOSE_S = 5.0
 
@@ -177,7 +172,7 @@ class Agent:
                 object_store=object_store,
                 timeouts=self.options.patience,
             ),
-            saved=lambda: self._on_checkpoint_saved(),
+            saved=lambda: self.departure.on_checkpoint_saved(),
             freed=lambda gpus: self.runners.freed(gpus),
             programs=ProgramFailureTracker(lambda: self.heartbeat.tell(self.heartbeat.facts, self._program_status())),
             cpus=host.cores_for_jobs(self.options.reserve_cpus),
@@ -200,7 +195,6 @@ class Agent:
         self._adopted = asyncio.Event()
         self._ended = asyncio.Event()
         self._started = False
-        self._saved_while_leaving = False
         self._index = state_db.index
         self._last_pass_at_ms = 0
         self._start_limits = JobStartLimiter(self.context)
@@ -214,6 +208,7 @@ class Agent:
         if store_peer:
             self.storage = SshHostStorage(self.context, store_peer)
             self.context.made = self.storage.made
+        self.departure = Departure(self.context, self.heartbeat, self.runners, self.storage, self._start_limits)
 
     # --- Lifecycle ---
 
@@ -227,14 +222,14 @@ class Agent:
             facts = await self.context.run_in_disk_pool(self.node.measure_initial_facts)
             if self.context.projects is not None:
                 await self.context.run_in_disk_pool(self.context.projects.find)
-            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.options.notice.refusal())
+            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.refusal())
             self.heartbeat.incarnation = self.context.state_db.next_incarnation(self._clock.wall_ms())
-            await _run_until_first_done(check_data_directory(self.context), self._halt.wait())
+            await run_until_first_done(check_data_directory(self.context), self._halt.wait())
             if self._halt.is_set():
                 return
             await self.runners.adopt()
             self._adopted.set()
-            await _run_until_first_done(self._serve(), self._halt.wait())
+            await run_until_first_done(self._serve(), self._halt.wait())
         finally:
             self._halt.set()
             tasks = list(self.runners.tasks.values())
@@ -265,35 +260,25 @@ class Agent:
         self.gpus.close()
         self.context.state_db.close()
 
-    async def stop(self, *, stop_jobs: bool = False) -> None:
-        """Stop the agent and wait for it to finish.
+    async def stop(self, *, stop_jobs: bool = False, leave: bool = False, within_s: float | None = None) -> bool:
+        """Stop the agent and wait for it to finish. Return False if a handover was incomplete.
 
         By default, jobs keep running and the next agent reattaches to them. With `stop_jobs`, they are first stopped
-        gracefully.
+        gracefully, and with `leave` the node then leaves the cluster. `within_s` requests a handover in that time.
         """
         self._start_limits.leaving = True
         if not self._started:
             self._close()
-            return
+            return True
         if stop_jobs:
-            await _run_until_first_done(
-                self._adopted.wait(), self._ended.wait()
-            )  # Also stop the jobs of an earlier agent.
-            # Report the node as not ready first, or the requeued items would be scheduled here again.
-            self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=SHUTDOWN_REASON))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(NOT_READY_ACK_TIMEOUT_S):
-                    await _run_until_first_done(self.heartbeat.told(), self._ended.wait())
-            self.runners.stop_all("the node is stopping")
-            stop_timeout_s = (
-                max((runner.grace_s for runner in self.runners.values()), default=0.0) + self.options.margin_s + 5.0
-            )
-            if self.runners.tasks:
-                await asyncio.wait(self.runners.tasks.values(), timeout=stop_timeout_s)
-            if self.context.notice or self._saved_while_leaving:
-                await _run_until_first_done(self.storage.replicate_within(EVACUATION_TIMEOUT_S), self._ended.wait())
+            # Also stop the jobs of an earlier agent. A new data directory has none, but its check may take minutes.
+            if within_s is None or self.context.state_db.entries():
+                await run_until_first_done(self._adopted.wait(), self._ended.wait())
+            steps = self.departure.stop_jobs(leave=leave) if within_s is None else self.departure.hand_over(within_s)
+            await run_until_first_done(steps, self._ended.wait())
         self._halt.set()
         await self._ended.wait()
+        return within_s is None or self.departure.is_complete
 
     def status(self) -> AgentStats:
         phases = [runner.phase for runner in self.runners.values()]
@@ -315,16 +300,18 @@ class Agent:
         )
 
     async def _serve(self) -> None:
+        if self.options.ephemeral:
+            await require_ephemeral_support(self.context)
         await self.heartbeat.join()
         await self._kill_leftover_processes()
         self._start_limits.record_assignments_read()
-        await _run_until_first_done(
+        await run_until_first_done(
             self._watch_cluster_state(),
             self._check_and_reconcile(),
             self.heartbeat.run(),
             self._run_maintenance_loop(),
             self.storage.run(),
-            self._watch_preemption_notice(),
+            self.departure.watch_notice(),
             self._record_losses(),
         )
 
@@ -358,7 +345,7 @@ class Agent:
         await self.self_check.first(self.heartbeat.facts)
         if refusal := self.self_check.refusal:
             self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal))
-        await _run_until_first_done(self._run_reconcile_loop(), self.self_check.run())
+        await run_until_first_done(self._run_reconcile_loop(), self.self_check.run())
 
     async def _run_reconcile_loop(self) -> None:
         while True:
@@ -423,45 +410,6 @@ class Agent:
         if logged_actions:
             log.info("event=pass index=%d did=%s", index, _summarize_actions(logged_actions))
 
-    # --- Preemption by the provider or the machine's owner ---
-
-    async def _watch_preemption_notice(self) -> None:
-        """Poll for a preemption notice. On notice, reject new jobs, stop running jobs and copy artifacts to other
-        nodes.
-
-        Stopped jobs leave a partial result or a checkpoint, as they do after any other stop.
-        """
-        notice = self.options.notice
-        while notice.has_sources:
-            notice_text = await notice.poll()
-            if notice_text != self.context.notice:
-                log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
-                self.context.notice = notice_text
-                if (
-                    notice_text
-                ):  # After a withdrawal, `_run_maintenance_loop` updates `not_ready`, since other reasons may apply.
-                    self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=notice_text))
-            if notice_text:
-                self.runners.stop_all(notice_text)
-                self.storage.replicate_now()
-            await asyncio.sleep(self.options.notice_every_s)
-        await self._halt.wait()
-
-    async def is_taken_away(self) -> bool:
-        """Return whether the machine is being preempted. Poll again, because some providers give notice only at
-        shutdown.
-        """
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FINAL_NOTICE_TIMEOUT_S):
-                self.context.notice = await self.options.notice.poll() or self.context.notice
-        return bool(self.context.notice)
-
-    def _on_checkpoint_saved(self) -> None:
-        """Replicate a new checkpoint immediately during preemption. During a normal shutdown, defer this to `stop`."""
-        self._saved_while_leaving |= self._start_limits.leaving
-        if self.context.notice:
-            self.storage.replicate_now()
-
     # --- Maintenance ---
 
     async def _run_maintenance_loop(self) -> None:
@@ -473,12 +421,12 @@ class Agent:
             secrets_error = await self.context.run_in_disk_pool(
                 secrets_file.validation_error, self.options.program_env_file
             )
-            leaving_reason = SHUTDOWN_REASON if self._start_limits.leaving else ""
+            leaving_reason = STOPPING if self._start_limits.leaving else ""
             not_ready_reason = (
                 leaving_reason
                 or self.context.notice
                 or facts.not_ready
-                or self.options.notice.refusal()
+                or self.departure.refusal()
                 or secrets_error[:256]
             )
             reported_facts = replace(
@@ -520,19 +468,6 @@ class Agent:
             return {}
         ready = context.projects.ready if context.projects is not None else ()
         return context.programs.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
-
-
-async def _run_until_first_done(*coroutines: Coroutine[Any, Any, object]) -> None:
-    """Run coroutines concurrently until one finishes, propagate its exception if any, and cancel the others."""
-    tasks = [asyncio.create_task(step) for step in coroutines]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _summarize_actions(actions: Sequence[JobAction]) -> str:

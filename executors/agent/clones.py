@@ -72,7 +72,7 @@ async def check_data_directory(context: AgentContext) -> None:
     recorded, actual = await context.run_in_disk_pool(_recorded_and_actual_locations, record)
     if recorded == actual:
         return
-    if recorded:
+    if recorded or context.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
         await wait_for_predecessor(context)
     await context.run_in_disk_pool(record.write_bytes, actual)
 

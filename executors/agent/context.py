@@ -131,6 +131,10 @@ class AgentOptions:
     #: Number of cores that jobs may not use, so that jobs cannot delay a voter's own work.
     reserve_cpus: int = 0
     labels: tuple[str, ...] = ()
+    #: Whether the node's disk may disappear at any time.
+    ephemeral: bool = False
+    #: Wall-clock time from which the node accepts no new jobs because its time limit is near. 0 means no limit.
+    last_start_ms: int = 0
     release: str = ""
     #: Highest feature level that this release supports.
     feature_level: int = 1

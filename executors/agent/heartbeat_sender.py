@@ -19,7 +19,7 @@ from executors.agent.context import AgentContext
 from executors.agent.runner.job_runner import JobRunner
 from executors.backoff import Backoff
 from executors.threads import run_in_thread_pool
-from statemachine.commands.peers import JoinPeer
+from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer
 from statemachine.errors import Code, Done, Refused
 from statemachine.replica import ReplicaError
 from statemachine.types import Beat, JobProgress, MachineLoad, PeerFacts
@@ -49,6 +49,8 @@ class HeartbeatSender:
     ) -> None:
         self.incarnation = 0
         self.joined = False
+        #: Once set, a refused heartbeat no longer makes the node join again.
+        self.is_leaving = False
         self.facts = PeerFacts()
         self._context = context
         self._address = address
@@ -93,9 +95,10 @@ class HeartbeatSender:
     async def join(self) -> None:
         """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
         context, clock = self._context, self._context.clock
+        join_command = JoinEphemeralPeer if context.options.ephemeral else JoinPeer
         for pause_s in Backoff(0.1, 5.0).retry_delays():
             sent_s, facts = clock.boot_s(), self.facts
-            command = JoinPeer(
+            command = join_command(
                 context.peer, self.incarnation, context.boot_id, self._role, self._address, facts, clock.wall_ms()
             )
             try:
@@ -162,6 +165,8 @@ class HeartbeatSender:
             async with asyncio.timeout(context.options.request_timeout_s):
                 await self._send(beat)
         except Refused as error:
+            if self.is_leaving:
+                return False
             log.warning("event=heartbeat_refused peer=%s error=%s", context.peer, error)
             await self.join()
         except (ReplicaError, TimeoutError) as error:

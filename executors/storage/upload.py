@@ -47,15 +47,15 @@ class Uploader:
     def __init__(self, transfers: ArtifactDownloader) -> None:
         self._transfers = transfers
 
-    async def send(self, path: Path, copy: PlannedCopy) -> None:
+    async def send(self, path: Path, copy: PlannedCopy, *, staged: bool = False) -> None:
         """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
-        Raises UploadFailed and OSError.
+        `staged` means that the cluster will list the file only later. Raises UploadFailed and OSError.
         """
         url = f"{copy.address.rstrip('/')}/artifacts/{copy.digest}"
         backoff = self._transfers.backoff
         try:
-            await self._send_chunks(path, url, copy)
+            await self._send_chunks(path, url, copy, "?staged=true" if staged else "")
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             backoff.failed(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
@@ -64,7 +64,7 @@ class Uploader:
             raise
         backoff.answered(copy.target)
 
-    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy) -> None:
+    async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy, query: str) -> None:
         http = self._transfers.http
         progress = self._decode_upload_progress(await http.get(f"{url}/upload"), url)
         stalled_attempts = 0
@@ -78,7 +78,7 @@ class Uploader:
             offset, previous = progress.received_bytes, progress
             byte_range = f"{offset}-{offset + len(data) - 1}" if data else "*"
             headers = {"Content-Range": f"bytes {byte_range}/{copy.size_bytes}"}
-            response = await http.put(url, content=data, headers=headers)
+            response = await http.put(url + query, content=data, headers=headers)
             if response.status_code == httpx.codes.CONFLICT:
                 response = await http.get(f"{url}/upload")
             progress = self._decode_upload_progress(response, url)

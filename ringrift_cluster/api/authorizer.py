@@ -49,7 +49,7 @@ from statemachine.commands.jobs import (
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
 from statemachine.commands.orphans import ReportOrphans
-from statemachine.commands.peers import DrainGpu, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
+from statemachine.commands.peers import DrainGpu, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import RedeemToken
@@ -327,6 +327,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
     **dict.fromkeys(
         (
             JoinPeer,
+            JoinEphemeralPeer,
             LeavePeer,
             RecordHeartbeats,
             VouchForPeer,

@@ -134,6 +134,8 @@ class Files:
     orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
     #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
     bring: Callable[[str], bool] = lambda digest: False
+    #: Registers this node's copy of a staged file once the cluster lists the file.
+    expect_listing: Callable[[str], None] = lambda digest: None
     #: The free disk space below which this node accepts no jobs.
     disk_floor: FreeSpaceThreshold = field(default_factory=FreeSpaceThreshold)
     #: Limits the transfers to and from the artifact store.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import importlib.util
+import os
 import signal
 import sys
 from pathlib import Path
@@ -28,6 +29,10 @@ def main() -> None:
     if "serve" in sys.argv[1:2]:
         # A node must keep running when its terminal closes. SIG_IGN is avoided because jobs would inherit it.
         signal.signal(signal.SIGHUP, lambda *_: None)
+        if os.getpid() == 1:
+            from ringrift_cluster.node.container_init import continue_under_init
+
+            continue_under_init()
     home = Path(__file__).parents[2]
     for name in PACKAGES:
         origin = external_package_path(home, name)

@@ -24,6 +24,7 @@ from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
 from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.config.ephemeral import check_ephemeral_settings, ephemeral_defaults
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
     JOIN_TOKEN_SETTING,
@@ -42,7 +43,8 @@ from ringrift_cluster.config.members import (
     readable_by_others,
     voter_count_warning,
 )
-from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings, load_node_settings
+from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 
@@ -72,6 +74,17 @@ class NodeConfig(Settings):
     warnings: tuple[str, ...]
     #: Configuration problems that the operator should fix on this machine. Shown in `/status`.
     complaints: tuple[str, ...]
+    #: Whether this process chose the data directory and deletes it after a complete handover.
+    is_data_dir_temporary: bool = False
+
+    def with_port(self, port: int) -> NodeConfig:
+        """Return the configuration for the port that the kernel chose, if the setting is 0."""
+        if self.port:
+            return self
+        raft_port = self.raft_port or (port + 1 if port < 65535 else port - 1)
+        return self.model_copy(
+            update={"port": port, "advertise_port": self.advertise_port or port, "raft_port": raft_port}
+        )
 
     @property
     def url(self) -> str:
@@ -92,6 +105,10 @@ class NodeConfig(Settings):
 def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
     """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
     settings = load_node_settings(flags, config)
+    check_ephemeral_settings(settings)
+    if defaults := ephemeral_defaults(settings):
+        flags = {**flags, **defaults}
+        settings = load_node_settings(flags, config)
     data_dir = settings.data_dir
     joined = has_own_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
@@ -110,7 +127,7 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
     )
     hostname = socket.gethostname()
     id_prefix = re.sub(r"[^A-Za-z0-9.-]+", "-", hostname.partition(".")[0]).strip("-.") or "node"
-    return resolve_node_config(
+    resolved = resolve_node_config(
         with_secrets,
         stored_id=read_stored_node_id(data_dir),
         hostname=hostname,
@@ -128,6 +145,7 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
             settings.object_store_credentials_file,
         ),
     )
+    return resolved.model_copy(update={"is_data_dir_temporary": "data_dir" in defaults})
 
 
 @dataclass(frozen=True)
@@ -203,11 +221,21 @@ def resolve_node_config(
     members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
     configured_host, configured_port = _advertised_address(settings)
-    own_entry = _find_own_voter_entry(settings, members, requested_id, configured_host, configured_port, hostname)
-    if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER:
+    if settings.port == 0:
+        # A voter's port is fixed by --cluster, so the voters on this host are other nodes.
+        own_entry = next((m for m in members if m.id == requested_id), None)
+    else:
+        own_entry = _find_own_voter_entry(settings, members, requested_id, configured_host, configured_port, hostname)
+    if (settings.ephemeral or settings.port == 0) and (own_entry is not None or settings.role is Role.VOTER):
+        option = "--ephemeral" if settings.ephemeral else "--port 0"
+        raise SettingsError(
+            f"{option} is only for followers, but this node is configured as a voter; use another --node-id, --port"
+            " and --role."
+        )
+    if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
         own_entry = _find_self_by_interface(settings, members, interfaces)
     role = _decide_role(settings, own_entry, requested_id, members)
-    port = settings.port or (own_entry.port if own_entry else DEFAULT_PORT)
+    port = settings.port if settings.port is not None else own_entry.port if own_entry else DEFAULT_PORT
     if own_entry is not None:
         _check_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
@@ -418,6 +446,8 @@ def _bind_address_covers_host(bind: str, host: str) -> bool:
 
 
 def _raft_port(settings: Settings, own_entry: Member | None, role: Role, port: int) -> int:
+    if not port:
+        return settings.raft_port or 0  # See `NodeConfig.with_port`.
     raft_port = settings.raft_port or (own_entry.raft_port if own_entry else port + 1)
     if role is Role.FOLLOWER and raft_port > 65535:
         raft_port = port - 1

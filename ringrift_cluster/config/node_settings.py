@@ -1,11 +1,9 @@
-"""Defines a node's settings and loads them from flags, the environment and a TOML file, in that order of precedence."""
+"""Defines a node's settings and their sources: flags, the environment and a TOML file, in that order of precedence."""
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-import string
 import unicodedata
 from collections.abc import Mapping
 from enum import StrEnum
@@ -13,14 +11,11 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from pydantic import (
-    AfterValidator,
     AliasChoices,
     AliasGenerator,
-    BeforeValidator,
     ByteSize,
     Field,
     SecretStr,
-    ValidationError,
     field_validator,
 )
 from pydantic_settings import (
@@ -35,11 +30,9 @@ from pydantic_settings import (
 from executors.agent.artifacts import object_store
 from executors.machine.gpu import grant as gpu_grant
 from executors.machine.owner_hours import OwnerHours
-from executors.storage.disk_errors import diagnose_error
-from executors.text import files as text_files
-from executors.text import numbers
 from ringrift_cluster.compat.variables import VARIABLE_ALIASES
-from ringrift_cluster.config.members import NODE_ID, SettingsError
+from ringrift_cluster.config.members import NODE_ID
+from ringrift_cluster.config.setting_values import AbsolutePath, Bytes, Seconds, Time
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.schema.artifacts import STORE
 
@@ -48,7 +41,7 @@ MAX_LABELS, MAX_LABEL_CHARS = 31, 256
 #: Matches `host` or `host:port`. An IPv6 address must be in brackets.
 _SERVER_NAME = re.compile(r"(?:\[[0-9A-Fa-f:.]+\]|[^\s\[\]:/@*]+)(?::\d{1,5})?")
 #: Keyword under which the values from the settings file are passed to `Settings` together with the flags.
-_FILE = "_file"
+FILE_VALUES = "_file"
 
 #: Environment variables of the CLI, keyed by the node setting that falls back to them if no other source sets it.
 SHELL_VARIABLES = {
@@ -73,42 +66,6 @@ class Network(StrEnum):
     FAST = "fast"
     #: For multiple sites or heavily loaded machines: an election starts after 1.5 to 3 s.
     WIDE = "wide"
-
-
-def absolute_path(path: Path) -> Path:
-    """Make a path absolute, because jobs run in other working directories. Raises ValueError."""
-    if "\0" in str(path):
-        raise ValueError("a path must not contain a null character")
-    try:
-        return path.expanduser().absolute()
-    except RuntimeError as error:
-        raise ValueError("this user has no home directory; use an absolute path") from error
-    except OSError as error:
-        raise ValueError(f"the current directory cannot be read ({error.strerror}); use an absolute path") from error
-
-
-def normalize_size(size: Any) -> Any:
-    """Normalize the number in a size string, because ByteSize would parse "1,5GB" as 1 byte. Raises ValueError."""
-    if not isinstance(size, str):
-        return size
-    text = size.strip()
-    number = text.removesuffix("/s").rstrip(string.ascii_letters)
-    try:
-        return f"{numbers.parse_finite_number(number):f}{text[len(number) :]}"
-    except ValueError as error:
-        raise ValueError(f"{size!r} {error}") from error
-
-
-def require_path_text(path: Any) -> Any:
-    """Reject a blank path, which would otherwise mean the current directory. Raises ValueError."""
-    if isinstance(path, str) and not path.strip():
-        raise ValueError("the path is empty; set a path, or remove the setting to use the default")
-    return path
-
-
-AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(absolute_path)]
-#: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
-Bytes = Annotated[ByteSize, BeforeValidator(normalize_size), AfterValidator(int)]
 
 
 def _setting_aliases(setting: str) -> AliasChoices:
@@ -139,7 +96,13 @@ class Settings(BaseSettings):
     role: Role = Field(
         Role.AUTO, description="Role of this node. auto: a voter if --cluster lists this node, otherwise a follower."
     )
-    port: int | None = Field(None, ge=1, le=65535, description="HTTP port. Default: the port in --cluster, or 8770.")
+    port: int | None = Field(
+        None,
+        ge=0,
+        le=65535,
+        description="HTTP port. 0: any free port, on a follower. Default: the port in --cluster, "
+        "0 on an ephemeral node, or 8770.",
+    )
     raft_port: int | None = Field(
         None, ge=1, le=65535, description="Port for Raft traffic between voters. Default: the HTTP port + 1."
     )
@@ -153,7 +116,30 @@ class Settings(BaseSettings):
     data_dir: AbsolutePath = Field(
         Path("~/.local/state/ringrift"),
         validate_default=True,
-        description="Directory for the Raft log, snapshots, jobs and artifacts. Each node needs its own.",
+        description="Directory for the Raft log, snapshots, jobs and artifacts. Each node needs its own. "
+        "An ephemeral node uses a temporary directory by default.",
+    )
+    ephemeral: bool = Field(
+        False,
+        description="Run a follower whose disk may disappear, as in a container. On SIGTERM or SIGUSR1 it stops its "
+        "jobs, uploads its files and leaves the cluster.",
+    )
+    handover_s: Seconds = Field(
+        25.0,
+        ge=2.0,
+        le=86_400.0,
+        description="Seconds within which an ephemeral node exits after a signal. Its jobs get half of this time. "
+        "Default: 25.",
+    )
+    ends_at: Time | None = Field(
+        None,
+        description="Time limit of an ephemeral node, in ISO 8601 or Unix seconds. The node exits before this time.",
+    )
+    exit_when_idle: Seconds = Field(
+        0.0,
+        ge=0.0,
+        le=10**9,
+        description="Time without a job after which an ephemeral node leaves, such as 10m. Default: 0 (never).",
     )
     log_level: str = Field("INFO", description="Log level: DEBUG, INFO, WARNING or ERROR.")
     cpu_slots: int | None = Field(
@@ -438,7 +424,7 @@ class Settings(BaseSettings):
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         """Order the sources by precedence: flags, then the environment, then the settings file."""
         flags = dict(init_settings())
-        file = dict(flags.pop(_FILE, {}))
+        file = dict(flags.pop(FILE_VALUES, {}))
         if isinstance(env_settings, EnvSettingsSource):
             variables = _node_environment_variables(env_settings.env_vars)
             for secret in SECRETS:
@@ -455,11 +441,15 @@ def _node_environment_variables(variables: Mapping[str, str | None]) -> dict[str
     """Return the environment variables that configure a node. Variable names are in lower case.
 
     Variables without the RINGRIFT_ prefix, such as PORT and ROLE, belong to other programs. Those in `SHELL_VARIABLES`
-    belong to the CLI.
+    belong to the CLI. Kubernetes sets variables such as RINGRIFT_PORT=tcp://10.96.0.5:8770 for each Service.
     """
     cli_variables = {name.lower() for name in SHELL_VARIABLES.values()}
     return {
-        name: value for name, value in variables.items() if name.startswith("ringrift_") and name not in cli_variables
+        name: value
+        for name, value in variables.items()
+        if name.startswith("ringrift_")
+        and name not in cli_variables
+        and not (name.endswith("_port") and re.match(r"(tcp|udp|sctp)://", value or ""))
     }
 
 
@@ -483,50 +473,3 @@ def setting_variable_names() -> frozenset[str]:
     return frozenset(
         name for field in Settings.model_fields for name in map(str, _setting_aliases(field).choices) if name.isupper()
     )
-
-
-def load_node_settings(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
-    """Load the settings from flags, the environment and the settings file. Flags that are None count as not set.
-
-    Raises SettingsError with the source, the key and the problem.
-    """
-    path = config or (Path(p) if (p := os.environ.get("RINGRIFT_CONFIG")) else None)
-    file: dict[str, Any] = {}
-    if path is not None:
-        try:
-            file = text_files.parse_toml(text_files.read(absolute_path(path)))
-        except OSError as error:
-            raise SettingsError(
-                f"The settings file {path} cannot be read ({diagnose_error(path, error)});"
-                " check --config-file or RINGRIFT_CONFIG."
-            ) from error
-        except text_files.InvalidTextError as error:
-            raise SettingsError(f"The settings file {path} is not valid TOML: {error}.") from error
-        except ValueError as error:
-            raise SettingsError(f"The settings file {path} cannot be found: {error}.") from error
-        for key in file:
-            if key not in Settings.model_fields:
-                raise SettingsError(
-                    f"Unknown setting {key!r} in the settings file {path};"
-                    f" valid settings are {', '.join(sorted(Settings.model_fields))}."
-                )
-    try:
-        explicit_flags = {key: value for key, value in flags.items() if value is not None}
-        return Settings(**{**explicit_flags, _FILE: file})
-    except ValidationError as error:
-        first_error = error.errors()[0]
-        name = str(first_error["loc"][0]) if first_error["loc"] else "setting"
-        reason = first_error["msg"].removeprefix("Value error, ")
-        invalid_value = str(first_error["input"]) if isinstance(first_error["input"], Path) else first_error["input"]
-        value_text = "" if _is_secret(name) else f" {invalid_value!r}"
-        is_from_file = name in file and name not in explicit_flags and file[name] == first_error["input"]
-        source = f" in the settings file {path}" if is_from_file else ""
-        raise SettingsError(f"Invalid {name}{value_text}{source}: {_lowercase_first(reason)}.") from error
-
-
-def _is_secret(name: str) -> bool:
-    return any(word in name.lower() for word in ("token", "secret", "alert_url"))
-
-
-def _lowercase_first(message: str) -> str:
-    return message[:1].lower() + message[1:]

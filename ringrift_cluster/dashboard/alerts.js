@@ -10,7 +10,8 @@ const MISSING_NODE_STATE = /^(no node|left)/;
 const capitalizeMessage = (text) => (/^[a-z]+ [a-z]/.test(text) ? capitalize(text) : text);
 
 function addNodeAlerts(addAlert) {
-  const unreachable = (store.peers?.peers ?? []).filter((peer) => peer.status !== "alive" && !peer.left);
+  const expected = (store.peers?.peers ?? []).filter((peer) => !peer.left && !peer.ephemeral);
+  const unreachable = expected.filter((peer) => peer.status !== "alive");
   if (unreachable.length) {
     const since = formatTime(toLocalTime(Math.min(...unreachable.map((peer) => peer.heard_at_ms))));
     const names = formatList(unreachable.map((peer) => peer.peer));

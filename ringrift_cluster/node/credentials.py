@@ -32,7 +32,7 @@ from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from statemachine.cluster.tokens import node_token_name
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
-from statemachine.errors import Rejected
+from statemachine.errors import Code, Rejected
 from statemachine.replica import Replica, ReplicaError
 from statemachine.types import Scope
 
@@ -176,8 +176,10 @@ async def join_cluster(
     """Exchange a join token for this node's own token, store it in the data directory, and return it.
 
     Unavailable voters are retried indefinitely, and `waits` is called with the reason for each failure. Return None if
-    the node shuts down first. Raises JoinRefused and OSError.
+    the node shuts down first. If the node already has a token that a voter accepts, return that token.
+    Raises JoinRefused and OSError.
     """
+    stored_token = read_own_token(data_dir)
     pending_path = data_dir / f"{FILE}.draft"
     # Write the secret to disk before sending its hash, so that a retry after a crash sends the same request.
     secret = _read_or_create(pending_path)
@@ -197,12 +199,18 @@ async def join_cluster(
         refusals: list[str] = []
         for voter, url in voters.items():
             try:
+                if stored_token is not None and await _is_valid_token(http, url, stored_token):
+                    pending_path.unlink()
+                    return stored_token
                 response = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
             except httpx.HTTPError as error:
                 report_failure(voter, safe_error_text(error), f"voter {voter} is unreachable ({describe_error(error)})")
                 continue
             problem = problem_of(response.status_code, response.content)
-            is_final = response.status_code in (400, 403, 409) or problem.code == "token_over"
+            # `ineligible` means that an ephemeral predecessor with this ID is not dead yet.
+            is_final = problem.code == "token_over" or (
+                response.status_code in (400, 403, 409) and problem.code != Code.INELIGIBLE
+            )
             # An earlier request may have succeeded with its response lost, and the join token may have expired since.
             if response.status_code == 200 or (is_final and await _is_valid_token(http, url, secret)):
                 pending_path.rename(data_dir / FILE)

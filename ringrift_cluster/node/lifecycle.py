@@ -9,6 +9,7 @@ import os
 import resource
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -21,6 +22,7 @@ from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.node.role import LearnerReplica, NodeRole, voters_to_follow
 from ringrift_cluster.replication.follower_replica import FollowerReplica
+from statemachine.cluster.tokens import NODE_EXPIRED
 
 log = logging.getLogger("ringrift.node")
 
@@ -28,9 +30,12 @@ log = logging.getLogger("ringrift.node")
 EXIT_SETUP = 2
 #: The replica has halted (corrupt file, divergence or disk failure). A restart alone does not fix it.
 EXIT_HALTED = 70
-#: The node requests a restart: the voters now belong to another cluster, or a hung disk prevented a self-restart.
+#: The node requests a restart: the voters now belong to another cluster, a hung disk prevented a self-restart, or
+#: a handover was incomplete.
 EXIT_RESTART = 75
 
+#: The fraction of the handover time after which the process exits, whatever its state.
+EXIT_BY = 0.98
 #: Interval between checks of each shutdown condition.
 CHECK_INTERVAL_S = 0.5
 #: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
@@ -40,11 +45,20 @@ SELF_CHECK_S = 5.0
 class NodeShutdown:
     """Tracks a node's shutdown reason, exit code and next role, if any. Only the first reason is recorded."""
 
-    def __init__(self, *, stop_jobs: bool) -> None:
-        """Initialize the shutdown state. If `stop_jobs` is true, a termination signal also stops the jobs."""
+    def __init__(self, *, stop_jobs: bool, handover_s: float | None = None) -> None:
+        """Initialize the shutdown state. If `stop_jobs` is true, a termination signal also stops the jobs.
+
+        `handover_s` is the time within which an ephemeral node must exit, or None for other nodes.
+        """
+        self._handover_s = handover_s
+        #: The monotonic time by which the handover must be complete, or None if there is no handover.
+        self.deadline_s: float | None = None
+        self._deadline_timer: threading.Timer | None = None
         self._stop_jobs = stop_jobs
         self._begun = asyncio.Event()
         self._signalled = False
+        #: Whether SIGUSR1 has announced that the machine is being preempted.
+        self.has_notice = False
         self.order = ShutdownRequest(reason="", stop_jobs=stop_jobs)
         self.exit_code = 0
         #: True if a thread is blocked on the disk, in which case Python would wait for it indefinitely at exit.
@@ -86,15 +100,40 @@ class NodeShutdown:
         if not self.begun():
             self.order = order
             self._begun.set()
+            if not order.restart and not self.exit_code and self.next_role is None and self._disk_trouble is None:
+                self._start_handover()
+
+    def _start_handover(self) -> None:
+        """Set the deadline of an ephemeral node, and enforce it from a thread in case the event loop is blocked."""
+        if self._handover_s is not None and self.deadline_s is None:
+            self.deadline_s = time.monotonic() + self._handover_s
+            self._deadline_timer = threading.Timer(self._handover_s * EXIT_BY, self._exit_at_deadline)
+            self._deadline_timer.daemon = True
+            self._deadline_timer.start()
+
+    def _exit_at_deadline(self) -> None:
+        log.error("event=node_cut_short detail=%s", "the handover deadline has been reached")
+        os._exit(EXIT_RESTART)
+
+    def cancel_deadline(self) -> None:
+        if self._deadline_timer is not None:
+            self._deadline_timer.cancel()
 
     def on_signal(self, number: int) -> None:
-        """Start a graceful shutdown on the first signal, and exit immediately on the second. Job shims keep running."""
-        if self._signalled:
+        """Start a graceful shutdown on the first signal, and exit immediately on the second. Job shims keep running.
+
+        SIGUSR1 is a preemption notice, so it always stops the jobs. Only SIGINT interrupts a handover, because
+        schedulers send SIGTERM after their notice, and may send it both to the node and to a parent that forwards it.
+        """
+        if self._signalled and number != signal.SIGINT and (self.deadline_s is not None or self.has_notice):
+            return
+        self.has_notice |= number == signal.SIGUSR1
+        if self._signalled and number != signal.SIGUSR1:
             log.error("event=node_cut_short signal=%d", number)
             os._exit(128 + number)
         self._signalled = True
         self.next_role = None
-        self.begin(ShutdownRequest(signal.Signals(number).name, self._stop_jobs))
+        self.begin(ShutdownRequest(signal.Signals(number).name, self._stop_jobs or self.has_notice))
 
     def change_role(self, role: NodeRole, reason: str) -> None:
         """Stop the node so that it starts again in another role."""
@@ -168,7 +207,10 @@ def check_follower(
     status, node = replica.status(), config.node_id
     if shutdown.begun():
         return
-    if status.halted:
+    if status.halted and NODE_EXPIRED in status.halted and config.join_token is not None:
+        # The node was removed during a network partition. It obtains a new token when it starts.
+        shutdown.begin(ShutdownRequest("removed_while_unreachable", stop_jobs=False, restart=True))
+    elif status.halted:
         shutdown.halt(status.halted)
     elif learner_log.is_voter:
         shutdown.change_role(NodeRole.VOTER, f"{node} is a voter now")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
@@ -33,9 +34,11 @@ from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.node.ephemeral import last_job_start_ms
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
+from statemachine.schema.peers import PREEMPTED
 from statemachine.types import Beat
 
 log = logging.getLogger("ringrift.executor")
@@ -93,17 +96,33 @@ class LocalAgent:
 
     async def is_taken_away(self) -> bool:
         """Return whether the provider is reclaiming this machine, which would kill its jobs."""
-        return self.agent is not None and await self.agent.is_taken_away()
+        return self.agent is not None and await self.agent.departure.is_taken_away()
+
+    def give_notice(self, source: str) -> None:
+        """Treat the machine as being preempted."""
+        if self.agent is not None:
+            self.agent.context.notice = self.agent.context.notice or f"{PREEMPTED}: {source}"
+
+    def job_activity(self) -> tuple[int, int]:
+        """Return the number of unfinished jobs and the number of jobs that the current agent has started."""
+        return (len(self.agent.runners.tasks), self.agent.context.started) if self.agent is not None else (0, 0)
+
+    async def hand_over(self, within_s: float) -> bool:
+        """Stop the jobs, upload the files and leave the cluster. Return whether all of this succeeded in time."""
+        self.stopped = True
+        if self.agent is None:
+            return not self.has_joined
+        return await self.agent.stop(stop_jobs=True, within_s=within_s)
 
     def programs(self) -> int:
         """Return the number of jobs that have a running process."""
         return self.agent.status().running if self.agent is not None else 0
 
-    async def stop(self, *, stop_jobs: bool) -> None:
+    async def stop(self, *, stop_jobs: bool, leave: bool = False) -> None:
         """Stop the agent and wait until it has stopped. A failure to stop jobs is logged."""
         self.stopped = True
         if self.agent is not None:
-            await self.agent.stop(stop_jobs=stop_jobs)
+            await self.agent.stop(stop_jobs=stop_jobs, leave=leave)
         elif stop_jobs:
             await self._stop_orphaned_jobs()
 
@@ -138,6 +157,11 @@ class LocalAgent:
         if storage is not None:
             storage.bring(digest)
         return storage is not None
+
+    def expect_listing(self, digest: str) -> None:
+        """Register this node's copy of a staged file once the cluster lists the file."""
+        if (storage := self._storage_service()) is not None:
+            storage.expect_listing(digest)
 
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` in an artifact. Raises NotShown, or TimeoutError after `within_s`."""
@@ -243,7 +267,7 @@ def make_agents(
         data_dir=config.data_dir,
         blobs=blobs,
         http=http,
-        options=options,
+        options=replace(options, ephemeral=False),
         keys=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
         cluster_id=lambda: local.cluster_id,
     )
@@ -269,6 +293,8 @@ def _agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         notice_every_s=config.notice_every_s,
         disk_floor=FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * host.GIB)),
         labels=config.labels,
+        ephemeral=config.ephemeral,
+        last_start_ms=last_job_start_ms(config, time.time()),
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,
         self_check_every_s=10.0,

@@ -32,6 +32,7 @@ from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.divergence_check import DivergenceCheck
 from ringrift_cluster.node.doctor.reports import Doctor
+from ringrift_cluster.node.ephemeral import watch_lifetime
 from ringrift_cluster.node.leadership import LeadershipComponent
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
@@ -72,6 +73,7 @@ from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.security.tls import NodeTlsContexts, TlsError
+from statemachine.replica import ChangeRefused
 
 log = logging.getLogger("ringrift.node")
 
@@ -120,18 +122,29 @@ class Node:
         """Create the node. `learner_log` is the running Raft replica of a learner that was promoted to voter."""
         self.config = config
         self.role = role
-        self.shutdown = NodeShutdown(stop_jobs=config.stop_jobs)
+        self.shutdown = NodeShutdown(
+            stop_jobs=config.stop_jobs, handover_s=config.handover_s if config.ephemeral else None
+        )
         self.learner_log = LearnerReplica(config, learner_log)
         self._listener = listener
         self._token = config.auth_token.get_secret_value() if config.auth_token else None
         self._tls: NodeTlsContexts | None = None
         self._tasks = BackgroundTasks()
         self._parts: list[NodeComponent] = []
+        self._agents: NodeAgents | None = None
 
     async def run(self) -> int:
         """Run until the node shuts down, and return the exit code. Raises SetupError."""
-        with handle_sighup(self._reload_certificates):
-            return await self._run()
+        lifetime = asyncio.create_task(watch_lifetime(self.config, self.shutdown, self._job_activity))
+        try:
+            with handle_sighup(self._reload_certificates):
+                return await self._run()
+        finally:
+            lifetime.cancel()
+            self.shutdown.cancel_deadline()
+
+    def _job_activity(self) -> tuple[int, int]:
+        return self._agents.local.job_activity() if self._agents is not None else (0, 0)
 
     def _reload_certificates(self) -> None:
         """Reload the TLS files and log the result."""
@@ -146,7 +159,7 @@ class Node:
         for warning in config.warnings:
             log.warning("event=setting_warning detail=%s", warning)
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1):
             loop.add_signal_handler(number, self.shutdown.on_signal, number)
         limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
         timeout = httpx.Timeout(30.0, connect=3.0)
@@ -184,9 +197,11 @@ class Node:
     async def _join_cluster(self, http: httpx.AsyncClient) -> bool:
         """Exchange the join token for the node's own token, if needed. Return False if the node shuts down first."""
         config = self.config
-        if config.join_token is None or config.auth_token is not None or self._auth.joined:
+        if config.join_token is None or config.auth_token is not None:
             return True
         voters = {m.id: m.url for m in config.voters}
+        if self._auth.joined and not config.ephemeral:
+            return True
         join_token = config.join_token.get_secret_value()
         reasons = deque(["contacting the voters"], maxlen=1)
         tls = self._tls.http_server if self._tls is not None and not config.tls_transition else None
@@ -258,6 +273,8 @@ class Node:
         """Start a Raft replica as a learner, so that the leader can promote this node. Raises ChangeRefused."""
         if isinstance(replica, RaftReplica):
             return Learner(raft_address(self.config), self.config.url, replica.log_id)
+        if self.config.ephemeral:
+            raise ChangeRefused(f"{self.config.node_id} is ephemeral, but a voter needs a permanent disk")
         return await self.learner_log.learn(replica, self._tls, joined=self._auth.joined)
 
     async def _start_follower(self, http: httpx.AsyncClient) -> FollowerReplica:
@@ -325,7 +342,7 @@ class Node:
     def _follower_components(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a follower or learner. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
-        agents = make_agents(config, replica, replica.record, http)
+        agents = self._agents = make_agents(config, replica, replica.record, http)
         services = self._build_api_services(replica, replica, agents, http)
         checks = partial(watch_follower, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id)
 
@@ -336,7 +353,7 @@ class Node:
         yield EssentialTask("follower", checks)
         if self.role is NodeRole.FOLLOWER:
             yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
-        yield AgentComponent(agents.local, shutdown, config.data_dir)
+        yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
         yield SshAgentsComponent(agents.gateway)
 
     def _common_components(self, replica: RaftReplica | FollowerReplica, services: Services) -> Iterator[NodeComponent]:
@@ -375,6 +392,7 @@ class Node:
                 storage=agent.storage,
                 orphans=agent.orphans,
                 bring=agent.bring,
+                expect_listing=agent.expect_listing,
                 disk_floor=agents.disk_floor,
             ),
             process=NodeProcessControl(

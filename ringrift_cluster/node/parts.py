@@ -30,7 +30,7 @@ from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTrac
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
-from ringrift_cluster.node.lifecycle import EXIT_SETUP, LoopMonitor, NodeShutdown
+from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, LoopMonitor, NodeShutdown
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
@@ -210,8 +210,10 @@ class MetricsHistoryComponent(SupervisedTask):
 class AgentComponent(SupervisedTask):
     """Runs this machine's agent. At shutdown, jobs are either stopped or left running for the next node process."""
 
-    def __init__(self, agent: LocalAgent, shutdown: NodeShutdown, data_dir: Path) -> None:
+    def __init__(self, agent: LocalAgent, shutdown: NodeShutdown, data_dir: Path, *, may_leave: bool = False) -> None:
+        """Create the component. With `may_leave`, a node that has stopped its jobs also leaves the cluster."""
         super().__init__("agent", self.run, agent.metrics)
+        self._may_leave = may_leave
         self._agent = agent
         self._shutdown = shutdown
         self._data_dir = data_dir
@@ -238,11 +240,18 @@ class AgentComponent(SupervisedTask):
             )
 
     async def stop(self, order: ShutdownRequest) -> None:
+        shutdown = self._shutdown
+        if shutdown.deadline_s is not None:
+            if not await self._agent.hand_over(shutdown.deadline_s - time.monotonic()):
+                shutdown.exit_code = shutdown.exit_code or EXIT_RESTART
+            return
+        if shutdown.has_notice:
+            self._agent.give_notice("SIGUSR1")
         stop_jobs = await self._agent.is_taken_away() or order.stop_jobs
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.programs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
-                await self._agent.stop(stop_jobs=stop_jobs)
+                await self._agent.stop(stop_jobs=stop_jobs, leave=self._may_leave and not order.restart)
         except TimeoutError:
             self._shutdown.is_stuck = True
             log.error(

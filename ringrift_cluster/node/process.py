@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import logging
 import os
+import shutil
 import signal
 import socket
 import sys
@@ -42,7 +43,13 @@ def serve(config: NodeConfig) -> int:
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
-    return _restart() if outcome.restart else outcome.code
+    if outcome.restart:
+        if config.is_data_dir_temporary:
+            os.environ["RINGRIFT_DATA_DIR"] = str(config.data_dir)
+        return _restart()
+    if config.is_data_dir_temporary and outcome.is_handed_over:
+        shutil.rmtree(config.data_dir, ignore_errors=True)
+    return outcome.code
 
 
 class NodeExitResult(NamedTuple):
@@ -51,6 +58,8 @@ class NodeExitResult(NamedTuple):
     code: int
     #: Whether the process should restart itself.
     restart: bool
+    #: Whether a handover was complete, so that every file that the cluster lists has a copy on another node.
+    is_handed_over: bool = False
 
 
 def _run_with_address(config: NodeConfig) -> NodeExitResult:
@@ -73,7 +82,7 @@ def _run_with_disk_recovery(config: NodeConfig) -> NodeExitResult:
     try:
         with _lock_data_dir(config), _open_http_socket(config) as listener:
             address_wait.record_bind_result(config, worked=True)
-            return asyncio.run(_run_across_role_changes(config, listener))
+            return asyncio.run(_run_across_role_changes(config.with_port(listener.getsockname()[1]), listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_disk_cause(error, config.data_dir)
         if disk_error is None:
@@ -153,7 +162,9 @@ def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
             listener.listen(BACKLOG)
         except (OSError, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or "invalid address"
-            fix = "stop the process that uses the port, or set a different --port or --bind"
+            fix = (
+                "stop the process that uses the port, or set a different --port or --bind (--port 0 picks a free port)"
+            )
             if address_wait.is_missing_address(error):
                 fix = "--bind must be an address or name of this machine (`ip address` lists them)"
             raise SetupError(f"cannot listen on {config.bind} port {config.port} ({reason}); {fix}") from error
@@ -185,7 +196,7 @@ async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) 
                     f"ringrift-node: jobs still running: {shutdown.jobs_left}. The node reattaches to them at its next "
                     "start. To stop them, start the node with --stop-jobs and press Ctrl-C\n"
                 )
-            return NodeExitResult(code, shutdown.restarts)
+            return NodeExitResult(code, shutdown.restarts, is_handed_over=shutdown.deadline_s is not None and not code)
         log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.order.reason)
         role, learner_log = shutdown.next_role, node.learner_log.log
         if role is NodeRole.FOLLOWER:

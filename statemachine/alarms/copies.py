@@ -50,6 +50,8 @@ def _last_copy_alarms(state: State) -> Iterator[Alarm]:
 
 def _leaving_since_ms(state: State, peer: Peer) -> int | None:
     """Return the time of a node's drain or of a dead rented machine's last heartbeat, or None for other nodes."""
+    if peer.ephemeral and peer.status is PeerStatus.DEAD:
+        return None  # Its disk is gone, so there is nothing that an operator could do.
     if peer.draining:
         return peer.drained_at_ms or 0
     machine = state.machines().get(peer.peer) if peer.status is PeerStatus.DEAD else None

@@ -11,7 +11,7 @@ from statemachine.evaluation.validations import candidates_with_failed_evaluatio
 from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
-from statemachine.schema.peers import OWNER_HOURS_PREFIX
+from statemachine.schema.peers import OWNER_HOURS_PREFIX, PREEMPTED, STOPPING, Peer
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE, is_artifact_unavailable
@@ -65,9 +65,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
 def _unready_node_alarms(state: State) -> Iterator[Alarm]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
-    unready = [
-        peer for peer in peers if peer.status in REACHABLE and not peer.facts.not_ready.startswith(OWNER_HOURS_PREFIX)
-    ]
+    unready = [peer for peer in peers if peer.status in REACHABLE and not _is_unready_by_design(peer)]
     if unready:
         first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
         if len(unready) > MAX_EXPLAINED:
@@ -75,6 +73,11 @@ def _unready_node_alarms(state: State) -> Iterator[Alarm]:
         subject = "node is" if len(unready) == 1 else "nodes are"
         text = f"{len(unready)} {subject} not accepting jobs: {first}"
         yield Alarm.of("not_ready", len(unready), text, "".join(f"; {other}" for other in others))
+
+
+def _is_unready_by_design(peer: Peer) -> bool:
+    reason = peer.facts.not_ready
+    return reason.startswith((OWNER_HOURS_PREFIX, STOPPING)) or bool(peer.ephemeral and reason.startswith(PREEMPTED))
 
 
 def _failed_gating_alarms(state: State) -> Iterator[Alarm]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from zlib import crc32
 
 from msgspec import Struct
 
@@ -44,12 +45,12 @@ class LastCopySummary(Struct, frozen=True):
 
 
 def leaving_nodes(state: State) -> set[str]:
-    """Return the nodes that are draining, are being terminated, or have a preemption notice."""
+    """Return the nodes that are ephemeral or draining, are being terminated, or have a preemption notice."""
     terminating = {name for name, machine in state.machines().items() if machine.rented and machine.rented.ending}
     return {
         name
         for name, peer in state.peers.items()
-        if peer.draining or name in terminating or peer.facts.not_ready.startswith(PREEMPTED)
+        if peer.ephemeral or peer.draining or name in terminating or peer.facts.not_ready.startswith(PREEMPTED)
     }
 
 
@@ -84,6 +85,20 @@ def last_copies_on_node(state: State, node: str) -> list[Artifact]:
         d for d in sorted(digests_of[node] & doubted) if not has_remaining_copy(state.artifacts[d], other_holders)
     )
     return [state.artifacts[digest] for digest in sorted(exposed)]
+
+
+def durable_targets(state: State, digest: str) -> list[Peer]:
+    """Return the nodes that an ephemeral node uploads a file to, best first: storage nodes, then voters."""
+    label = state.artifact_rules.storage_label
+    nodes = (peer for peer in remaining_nodes(state) if label in peer.facts.labels or peer.role == "voter")
+    return sorted(
+        (peer for peer in nodes if peer.address),
+        key=lambda peer: (
+            bool(peer.facts.not_ready),
+            label not in peer.facts.labels,
+            crc32(f"{digest} {peer.peer}".encode()),
+        ),
+    )
 
 
 def copy_priority(kind: str) -> int:

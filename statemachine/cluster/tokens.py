@@ -8,14 +8,25 @@ The state contains only the SHA-256 digest of a secret. Secrets are 256 random b
 
 from __future__ import annotations
 
-from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from msgspec.structs import replace
+
+from statemachine.commands.tokens import (
+    CreateEphemeralJoinToken,
+    CreateToken,
+    RedeemToken,
+    RevokeJoinToken,
+    RevokeToken,
+)
 from statemachine.errors import Code, Refused
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.state import Txn
 from statemachine.types import Scope
 
 #: The name of the root token, which comes from the node configuration and is not stored in the state.
 ROOT = "root"
+#: Why the token of an ephemeral node ends when the node is removed automatically. The node may then join again.
+NODE_EXPIRED = "its ephemeral node was unreachable and has been removed"
 #: The permissions that each scope grants.
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),
@@ -46,6 +57,13 @@ def create_token(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
     return _store_token(txn, row)
 
 
+def create_ephemeral_join_token(txn: Txn, cmd: CreateEphemeralJoinToken) -> dict[str, str | int]:
+    """Create a join token for ephemeral nodes. Repeating the command changes nothing."""
+    result = create_token(txn, CreateToken(cmd.name, Scope.JOIN, cmd.sha256, "", cmd.expires_in_ms, cmd.uses))
+    txn.tokens.change(cmd.name, ephemeral=True)
+    return result
+
+
 def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
     """Store a new token unless an identical one exists. Raises Refused."""
     existing = txn.tokens.get(row.name)
@@ -56,11 +74,19 @@ def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
         return {"name": existing.name, "expires_at_ms": existing.expires_at_ms}
     if row.sha256 in txn.state.index.tokens:
         raise Refused(Code.CONFLICT, f"token {row.name!r} has the same secret as another token; generate a new secret")
-    if len(txn.tokens) >= txn.state.limits.tokens:
+    if len(txn.tokens) >= txn.state.limits.tokens and not _delete_oldest_ephemeral_token(txn):
         raise Refused(Code.LIMIT, f"too many tokens ({len(txn.tokens)}); revoke some, or raise limits.tokens")
     txn.tokens.put(row.name, row)
     txn.emit("TokenCreated", row.name, scope=row.scope, peer=row.peer, bought_with=row.bought_with)
     return {"name": row.name, "expires_at_ms": row.expires_at_ms}
+
+
+def _delete_oldest_ephemeral_token(txn: Txn) -> bool:
+    """Delete the ephemeral token that ended first, so that short-lived nodes cannot fill the table."""
+    ended = [(token.ended_at_ms, name) for name, token in txn.state.tokens.items() if token.ephemeral and token.ended]
+    if ended:
+        txn.tokens.delete(min(ended)[1])
+    return bool(ended)
 
 
 def revoke_token(txn: Txn, cmd: RevokeToken) -> bool:
@@ -69,11 +95,32 @@ def revoke_token(txn: Txn, cmd: RevokeToken) -> bool:
     if row.ended:
         return False
     _invalidate_token(txn, row, f"revoked: {cmd.reason}" if cmd.reason else "revoked")
+    if row.ephemeral and row.peer:
+        txn.tokens.change(row.name, ephemeral=False)  # The node now needs another use of its join token.
     return True
 
 
+def revoke_join_token(txn: Txn, cmd: RevokeJoinToken) -> list[str]:
+    """Revoke a join token, even an expired one, and its nodes' tokens. Return the nodes whose token was revoked."""
+    row = txn.tokens.require(cmd.name)
+    if row.scope is not Scope.JOIN:
+        raise Refused(Code.INVALID, f"token {cmd.name!r} has scope {row.scope}; only a join token has nodes to revoke")
+    issued = sorted(name for name, token in txn.state.tokens.items() if _is_issued_by(token, row) and not token.ended)
+    for name in (cmd.name, *issued):
+        revoke_token(txn, RevokeToken(name, cmd.reason))
+    return [txn.tokens.require(name).peer for name in issued]
+
+
+def _is_issued_by(node_token: Token, join_token: Token) -> bool:
+    """Return whether a node token came from this join token, and not from an earlier one with the same name."""
+    return node_token.bought_with == join_token.name and node_token.created_at_ms >= join_token.created_at_ms
+
+
 def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
-    """Exchange one use of a join token for a node token. Repeating the command does not consume another use."""
+    """Exchange one use of a join token for a node token. Repeating the command does not consume another use.
+
+    Reclaiming the ID of an ephemeral node that joined with the same token does not consume a use either.
+    """
     join_token = txn.tokens.require(cmd.join)
     if join_token.scope is not Scope.JOIN or join_token.ended:
         raise Refused(
@@ -82,24 +129,75 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
         )
     name = node_token_name(cmd.peer)
     node_token = txn.tokens.get(name)
+    reclaims = node_token is not None and bool(node_token.ephemeral) and _is_issued_by(node_token, join_token)
     if node_token is not None and not node_token.ended:
         if (node_token.sha256, node_token.bought_with) == (cmd.sha256, cmd.join):
             return {"name": name, "expires_at_ms": node_token.expires_at_ms}
-        raise Refused(
-            Code.CONFLICT,
-            f"node {cmd.peer!r} already has a token; an operator must revoke {name!r} before the node can join again",
-        )
+        if not node_token.ephemeral:
+            raise Refused(
+                Code.CONFLICT,
+                f"node {cmd.peer!r} already has a token; an operator must revoke {name!r} before the node can join "
+                "again",
+            )
     peer = txn.peers.get(cmd.peer)
     is_voter = any(voter.node == cmd.peer for voter in txn.state.voters.voters)
     if is_voter or (peer is not None and peer.role == "voter"):
         raise Refused(Code.CONFLICT, f"{cmd.peer!r} is a voter and cannot use a join token; choose another node ID")
+    row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join)
+    if node_token is not None and reclaims:
+        _release_ephemeral_id(txn, node_token)
+        return _store_token(txn, replace(row, ephemeral=True))
+    _refuse_foreign_id(txn, join_token, cmd.peer)
     if join_token.uses and join_token.used >= join_token.uses:
         raise Refused(
             Code.ILLEGAL_TRANSITION,
             f"join token {cmd.join!r} has reached its maximum number of uses ({join_token.used})",
         )
     txn.tokens.change(join_token.name, used=join_token.used + 1)
-    return _store_token(txn, Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join))
+    return _store_token(txn, replace(row, ephemeral=join_token.ephemeral))
+
+
+def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
+    """End the token of an ephemeral node so that its successor can have the ID. Refuse if the node may be running."""
+    peer = txn.peers.get(node_token.peer)
+    # A node is listed as alive only some time after it has received its token.
+    is_starting = not node_token.ended and txn.now_ms < node_token.created_at_ms + txn.state.timing.dead_after_ms
+    has_run = peer is not None and peer.heard_at_ms >= node_token.created_at_ms
+    if (peer is not None and peer.status is not PeerStatus.DEAD) or (is_starting and not has_run):
+        raise Refused(
+            Code.INELIGIBLE,
+            f"the ephemeral node {node_token.peer!r} may still be running; its ID is free once it has left or is dead",
+        )
+    if not node_token.ended:
+        _invalidate_token(txn, node_token, "another machine reclaimed the node ID")
+
+
+def _refuse_foreign_id(txn: Txn, join_token: Token, node: str) -> None:
+    """Refuse an ID that is in use by a node of another origin, if either side is ephemeral."""
+    peer, node_token = txn.peers.get(node), txn.tokens.get(node_token_name(node))
+    has_valid_token = node_token is not None and not node_token.ended
+    if has_valid_token or (peer is not None and peer.ephemeral):
+        raise Refused(
+            Code.INELIGIBLE,
+            f"join token {join_token.name!r} cannot reclaim the ID of the ephemeral node {node!r}; use another node "
+            "ID, or wait until that node has been removed",
+        )
+    if join_token.ephemeral and (peer is not None or txn.state.host(node) is not None):
+        raise Refused(Code.CONFLICT, f"the ID {node!r} belongs to a permanent node; choose another node ID")
+
+
+def set_node_reclaimable(txn: Txn, peer: str, *, reclaimable: bool) -> None:
+    """Record whether the join token that a node used may reclaim the node's ID."""
+    token = txn.tokens.get(node_token_name(peer))
+    if token is not None and bool(token.ephemeral) != reclaimable and not (reclaimable and token.ended):
+        txn.tokens.change(token.name, ephemeral=reclaimable)
+
+
+def end_ephemeral_token(txn: Txn, peer: str, reason: str) -> None:
+    """End the token of an ephemeral node that is gone, because its disk may be handed to someone else."""
+    token = txn.tokens.get(node_token_name(peer))
+    if token is not None and not token.ended:
+        _invalidate_token(txn, token, reason)
 
 
 def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:

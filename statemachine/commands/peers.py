@@ -22,6 +22,10 @@ class JoinPeer(Base, frozen=True, tag="peer.join"):
     at_ms: Natural = 0
 
 
+class JoinEphemeralPeer(JoinPeer, frozen=True, tag="peer.join.ephemeral"):
+    """Register the process of an ephemeral node, whose disk may disappear at any time."""
+
+
 class RecordHeartbeats(Base, frozen=True, tag="peer.heartbeats"):
     """Record the heartbeats that one voter collected. The result lists the nodes whose heartbeat was rejected."""
 

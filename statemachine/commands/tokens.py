@@ -38,3 +38,19 @@ class RedeemToken(Base, frozen=True, tag="token.redeem"):
     join: TokenName
     peer: Id
     sha256: Digest
+
+
+class CreateEphemeralJoinToken(Base, frozen=True, tag="token.create.ephemeral"):
+    """Create a join token that admits only ephemeral nodes, and that cannot take the ID of any other node."""
+
+    name: TokenName
+    sha256: Digest
+    expires_in_ms: Natural = 0
+    uses: Count = 0
+
+
+class RevokeJoinToken(Base, frozen=True, tag="token.revoke.nodes"):
+    """Revoke a join token and the tokens of all nodes that joined with it."""
+
+    name: TokenName
+    reason: Short = ""

@@ -87,6 +87,8 @@ def _peer_deadline_ms(peer: Peer, timing: Timing, retention: Retention) -> int:
         due = peer.heard_at_ms + timing.suspect_after_ms
     elif peer.status is _SUSPECT:
         due = max(peer.heard_at_ms, peer.vouched_at_ms) + timing.dead_after_ms
+    elif peer.ephemeral:
+        due = peer.remove_at_ms or 0
     else:
         due = peer.heard_at_ms + retention.dead_peer_ms
     other_deadlines = (peer.drain_deadline_ms, peer.held_until_ms, *(drain.until_ms for drain in peer.gpu_drains))

@@ -21,6 +21,8 @@ class PeerIndexes:
         #: Nodes that joined as voters.
         self.voter_peers: set[str] = set()
         self.draining_or_dead: set[str] = set()
+        #: Nodes that are not alive, and whose absence is not a fault.
+        self.departed: set[str] = set()
         #: Nodes that report files belonging to another cluster.
         self.with_orphans: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
@@ -33,6 +35,7 @@ class PeerIndexes:
         for members, belongs in (
             (self.voter_peers, new is not None and new.role == "voter"),
             (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
+            (self.departed, new is not None and new.status is not PeerStatus.ALIVE and new.may_be_absent),
             (self.with_orphans, new is not None and bool(new.orphans)),
         ):
             (members.add if belongs else members.discard)(key)

@@ -3,6 +3,7 @@
     alive -> suspect -> dead       after timeouts on the cluster clock
     suspect, dead -> alive         on a heartbeat from the current incarnation, or on a join
     any -> dead                    when the node leaves
+    dead -> removed                after `retention.dead_peer_ms`; an ephemeral node after `EPHEMERAL_RETENTION_MS`
 
 Only Raft log entries change a node's status, so all replicas agree on which nodes are alive. No node is declared dead
 while there is no leader to advance the clock.
@@ -19,6 +20,7 @@ from statemachine.cluster import tokens
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
+    JoinEphemeralPeer,
     JoinPeer,
     LeavePeer,
     RecordHeartbeats,
@@ -26,6 +28,7 @@ from statemachine.commands.peers import (
     VouchForPeer,
 )
 from statemachine.errors import Code, Refused
+from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs import quarantine
 from statemachine.schema.artifacts import STORE
@@ -35,6 +38,8 @@ from statemachine.types import GpuDrain
 
 #: Maximum number of drained GPUs per node, equal to the maximum number of GPUs that a node can have.
 MAX_GPU_DRAINS = 64
+#: How long an ephemeral node stays listed after it has left or died.
+EPHEMERAL_RETENTION_MS = 300_000
 
 
 def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
@@ -78,10 +83,23 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
     if existing is not None and existing.idle_gpus:
         txn.peers.change(cmd.peer, idle_gpus=())
+    if existing is not None and existing.ephemeral:
+        txn.peers.change(cmd.peer, ephemeral=False)
+        tokens.set_node_reclaimable(txn, cmd.peer, reclaimable=False)
     if existing is None or existing.incarnation != cmd.incarnation:
         gpus = ", ".join(f"{count}x {name}" for name, count in Counter(gpu.name for gpu in cmd.facts.gpus).items())
         txn.emit("PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.told(gpus=gpus[:200]))
     return {"incarnation": cmd.incarnation, "clock_ms": now}
+
+
+def register_ephemeral_node(txn: Txn, cmd: JoinEphemeralPeer) -> dict[str, int]:
+    """Register a node like `register_node`, and mark it as ephemeral."""
+    if any(voter.node == cmd.peer for voter in txn.state.voters.voters):
+        raise Refused(Code.INVALID, f"{cmd.peer!r} is a voter and cannot be ephemeral; use a different --node-id")
+    result = register_node(txn, cmd)
+    txn.peers.change(cmd.peer, ephemeral=True)
+    tokens.set_node_reclaimable(txn, cmd.peer, reclaimable=True)
+    return result
 
 
 def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
@@ -158,7 +176,18 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
     txn.emit("PeerLeft", node.peer, reason=reason)
+    if node.ephemeral:
+        if node.status is not PeerStatus.DEAD:
+            _schedule_removal(txn, node)
+        tokens.end_ephemeral_token(txn, node.peer, "its node left the cluster")
     return True
+
+
+def _schedule_removal(txn: Txn, node: Peer) -> None:
+    """Set an ephemeral node's removal time. Its leases must expire first, because it may only be partitioned."""
+    jobs = (txn.jobs.require(job) for job in txn.state.index.live_jobs_of(node.peer))
+    lease_ends = [lease_end_ms(job, txn.state.peers) for job in jobs]
+    txn.peers.change(node.peer, remove_at_ms=max([txn.now_ms + EPHEMERAL_RETENTION_MS, *lease_ends]))
 
 
 def set_node_draining(txn: Txn, cmd: DrainPeer) -> bool:
@@ -218,6 +247,7 @@ def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
             Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
         )
     tokens.revoke_node_tokens(txn, node.peer, f"node {node.peer} was removed")
+    tokens.set_node_reclaimable(txn, node.peer, reclaimable=False)
     _delete_node(txn, node, cmd.reason or "removed by an operator")
     return True
 
@@ -247,6 +277,11 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.status is PeerStatus.SUSPECT:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
+        if node.ephemeral:
+            _schedule_removal(txn, node)
+    elif node.ephemeral:
+        tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
+        _delete_node(txn, node, "the ephemeral node is gone")
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 

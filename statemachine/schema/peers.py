@@ -15,6 +15,8 @@ SSH = "ssh"
 OWNER_HOURS_PREFIX = "its owner has it"
 #: The prefix of `not_ready` on a node that has a preemption notice.
 PREEMPTED = "its provider takes this machine away"
+#: The prefix of `not_ready` on a node that is shutting down or is close to its time limit, which is not a fault.
+STOPPING = "the node process is stopping"
 
 
 class PeerStatus(TextEnum):
@@ -63,6 +65,15 @@ class Peer(Struct, frozen=True, gc=False):
     drained_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
     #: The number of orphaned files from other clusters, by holder: this node, and the bucket that it audits.
     orphans: Annotated[dict[str, int] | UnsetType, SinceLevel(4)] = UNSET
+    #: Whether the node's disk may disappear at any time. The absence of such a node is not a fault.
+    ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    #: When an ephemeral node is removed. It applies only while the node is dead.
+    remove_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+
+    @property
+    def may_be_absent(self) -> bool:
+        """Whether it is normal that the node is not running, because it is ephemeral or has left the cluster."""
+        return bool(self.ephemeral or self.left)
 
     @property
     def lacking(self) -> dict[str, str]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
 
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import Scope
 
 
@@ -25,3 +28,5 @@ class Token(Struct, frozen=True, gc=False):
     #: Why the token is no longer valid. Empty while it is valid.
     ended: str = ""
     ended_at_ms: int = 0
+    #: On a join token: it admits only ephemeral nodes. On a node token: its join token may reclaim the node ID.
+    ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET

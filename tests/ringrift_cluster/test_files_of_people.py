@@ -16,7 +16,7 @@ from ringrift_cluster.cli.commands.work import _read_items
 from ringrift_cluster.cli.commands.workload.group import _load_job_template
 from ringrift_cluster.cli.core.context import read_text_argument
 from ringrift_cluster.config.members import SettingsError, read_secret
-from ringrift_cluster.config.node_settings import load_node_settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.security.secret_text import clean_secret
 from tests.support.messages import mentions
 

@@ -61,11 +61,25 @@ from statemachine.commands.models import (
     RollbackModel,
 )
 from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
-from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer, VouchForPeer
+from statemachine.commands.peers import (
+    DrainGpu,
+    DrainPeer,
+    JoinEphemeralPeer,
+    LeavePeer,
+    RecordHeartbeats,
+    RemovePeer,
+    VouchForPeer,
+)
 from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
-from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from statemachine.commands.tokens import (
+    CreateEphemeralJoinToken,
+    CreateToken,
+    RedeemToken,
+    RevokeJoinToken,
+    RevokeToken,
+)
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import evaluation_name
@@ -177,7 +191,9 @@ def _join(state: State, rng: random.Random) -> Iterator[Command]:
     name = rng.choice(PEERS)
     row = state.peers.get(name)
     incarnation = (row.incarnation if row else 0) + rng.randint(0, 1)
-    yield node(name, rng.randint(0, 4), rng.randint(0, 2), incarnation, rng.choice(("boot1", "boot1", "boot2")))
+    join = node(name, rng.randint(0, 4), rng.randint(0, 2), incarnation, rng.choice(("boot1", "boot1", "boot2")))
+    is_ephemeral = state.cluster.feature_level >= 4 and rng.random() < 0.2
+    yield JoinEphemeralPeer(*msgspec.structs.astuple(join)) if is_ephemeral else join
 
 
 def _operate(state: State, rng: random.Random) -> Iterator[Command]:
@@ -479,6 +495,7 @@ def _tokens(state: State, rng: random.Random) -> Iterator[Command]:
         rng.choice((0, 9_000)),
         rng.choice((0, 2)) if scope is Scope.JOIN else 0,
     )
+    level_4 = (CreateEphemeralJoinToken(made.name, made.sha256), RevokeJoinToken(joins[0] if joins else "token0"))
     yield rng.choice(
         (
             Signed("root", made),
@@ -486,6 +503,7 @@ def _tokens(state: State, rng: random.Random) -> Iterator[Command]:
             RevokeToken(rng.choice(list(state.tokens) or ["token0"]), "test"),
             RedeemToken(rng.choice(joins or ["token0"]), peer, digest_of(f"{peer}{rng.randrange(2)}")),
             RecordAct("root", "shutdown", peer),
+            *(level_4 if state.cluster.feature_level >= 4 else ()),
         )
     )
 

@@ -1,6 +1,7 @@
 """The storage service of a node, which schedules these tasks and reports their status:
 
 report       immediately report received files, and nodes that sent corrupt data
+staged       report uploaded job outputs as soon as the cluster lists them
 inventory    reconcile the store directory with the cluster state, and enforce the quota
 replicator   create the copies that the replication plan assigns to this node
 store_sync   upload files to the object store, if this node can access one
@@ -41,6 +42,8 @@ log = logging.getLogger(__name__)
 MAX_CONCURRENT_FETCHES = 16
 #: Files that arrive within this window are reported in one batch.
 REPORT_BATCH_WINDOW_S = 0.05
+#: Interval at which a node checks whether the cluster lists its staged files, and how long it keeps checking.
+STAGED_POLL_S, STAGED_WAIT_S = 0.2, 300.0
 
 
 def _read_storage_inputs(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
@@ -80,6 +83,9 @@ class StorageService:
         self._listed_s = self._planned_s = float("-inf")
         #: Fetches in progress for client requests, by digest.
         self._client_fetches: dict[str, asyncio.Task[None]] = {}
+        #: Arrival times of uploaded files that the cluster does not list yet, by digest.
+        self._staged: dict[str, float] = {}
+        self._has_staged = asyncio.Event()
         self._last_error = ""
         #: Whether an error occurred during the current check.
         self._failed = False
@@ -123,6 +129,25 @@ class StorageService:
             self._record_storage_error(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)
 
+    def expect_listing(self, digest: str) -> None:
+        """Report this node as a holder of a stored file as soon as the cluster lists the file."""
+        self._staged[digest] = self._context.clock.boot_s()
+        self._has_staged.set()
+
+    async def _report_staged(self) -> None:
+        await self._has_staged.wait()
+        await asyncio.sleep(STAGED_POLL_S)
+        listed = await self._cluster.listed(set(self._staged))
+        oldest_s = self._context.clock.boot_s() - STAGED_WAIT_S
+        self._staged = {
+            digest: at_s for digest, at_s in self._staged.items() if digest not in listed and at_s > oldest_s
+        }
+        if listed:
+            self._transfers.arrived.update(listed)
+            self._transfers.to_report.set()
+        if not self._staged:
+            self._has_staged.clear()
+
     def check_now(self) -> None:
         """Trigger an immediate check of the store directory and the replication plan."""
         self._listed_s = self._planned_s = float("-inf")
@@ -145,6 +170,7 @@ class StorageService:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat_step_forever(self._report))
+            group.create_task(self._repeat_step_forever(self._report_staged))
             group.create_task(self._repeat_step_forever(self._check))
             group.create_task(self._repeat_step_forever(self.scrubber.verify_all_files))
 

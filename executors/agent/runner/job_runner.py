@@ -39,6 +39,7 @@ from executors.agent.runner.steps.results import (
     publish_job_result,
     reject_duplicate_games,
     set_job_outcome,
+    upload_ephemeral_outputs,
 )
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.state_db import JobRecord
@@ -84,6 +85,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     save_after_failure,
     reject_duplicate_games,
     publish_job_result,
+    upload_ephemeral_outputs,
 )
 
 

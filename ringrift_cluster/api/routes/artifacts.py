@@ -197,6 +197,9 @@ class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
         ),
     ] = ""
     config: Annotated[str, Meta(max_length=64, description="Game config that the artifact belongs to, if any.")] = ""
+    staged: Annotated[
+        bool, Meta(description="Store an output that its job has not reported yet, without registering it.")
+    ] = False
     games: Annotated[
         int,
         Meta(ge=0, le=MAX_COUNT, description="For kind `games`: number of games to add to the config as newly played."),
@@ -246,7 +249,7 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
         ).values():
             raise Problem(Code.INVALID, message)
     if services.files.blobs.path(digest) is None:
-        if _parse_content_range(call) and not query.kind and not _is_registered_artifact(services, digest):
+        if _parse_content_range(call) and not (query.kind or query.staged or _is_registered_artifact(services, digest)):
             # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
             raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later or set `kind`")
         progress = await _receive_upload(call, digest)
@@ -257,6 +260,10 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     if path is None:
         raise Problem("unexpected", f"artifact {digest} was stored but is missing from this node's artifact store")
     size = path.stat().st_size
+    if query.staged:
+        services.files.expect_listing(digest)
+        call.status = 202
+        return Received(size, True)
     node = services.replica.status().node_id
     # The node registers its copy under its own identity, regardless of who uploaded the artifact.
     call.caller = ANONYMOUS

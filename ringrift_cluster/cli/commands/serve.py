@@ -25,6 +25,8 @@ FLAGS: dict[str, tuple[str, ...]] = {
 }
 #: Types that click converts. All other settings are passed as strings, which `Settings` parses.
 CONVERTED_TYPES = (bool, int, float, Path, Role, Network)
+#: Numeric settings that accept a unit, as in `10m`.
+DURATIONS = ("handover_s", "exit_when_idle")
 
 
 def serve(config: Path | None, **settings: Any) -> None:
@@ -36,7 +38,8 @@ def serve(config: Path | None, **settings: Any) -> None:
 
     Exit code 0: the node shut down cleanly. 2: the node could not start; the error on stderr explains what to change.
     70: the node stopped itself, and a restart will not fix the cause. 75: restart the node, because its voters now
-    belong to another cluster, or its disk did not respond during a restart.
+    belong to another cluster, or its disk did not respond during a restart, or an ephemeral node could not complete
+    its handover.
     """
     from ringrift_cluster.node.process import serve as run_node
 
@@ -56,7 +59,7 @@ def _node_setting_options() -> Iterator[inspect.Parameter]:
         }
         if SecretStr in kinds:
             continue
-        kind = next((member for member in CONVERTED_TYPES if member in kinds), str)
+        kind = str if name in DURATIONS else next((member for member in CONVERTED_TYPES if member in kinds), str)
         flags = FLAGS.get(name, (f"--{name.replace('_', '-')}",))
         metavar = "PID" if name == "exit_with_parent" else None
         hidden = name == "fail_on_subscription_failure"

@@ -37,7 +37,7 @@ def status(
         cluster_status, unreachable = client.status(), list[Peer]()
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
-            unreachable = [peer for peer in peers if not peer.left]
+            unreachable = [peer for peer in peers if not peer.may_be_absent]
         call.emit(cluster_status, lambda _: format_cluster_status(cluster_status, unreachable))
     if check and list_problems(cluster_status, unreachable):
         raise Exit(EXIT_ATTENTION)

@@ -26,7 +26,8 @@ from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist
 from executors.machine.gpu.nvml import NvmlScanner, TimeLimitedScanner
 from executors.machine.host import GIB, DiskSpace
 from ringrift_cluster.config.derived_config import NodeConfig, load_node_config
-from ringrift_cluster.config.node_settings import Settings, load_node_settings
+from ringrift_cluster.config.node_settings import Settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node.doctor import disk, gpus, jobs
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
 from ringrift_cluster.node.local_agent import NodeAgents

@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 
-from executors.agent.agent import SHUTDOWN_REASON
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from executors.process import control as process_control
@@ -18,6 +17,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.feature_levels import struct_type_at_level
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual
+from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, Node, first_steps, node, strays_of
@@ -127,7 +127,7 @@ async def test_agent_shutdown_either_leaves_jobs_running_or_stops_them(tmp_path:
         await eventually(lambda: not strays_of(tmp_path))
         assert one.cluster.state.jobs[job.job].actual is Actual.STOPPED
         (peer,) = one.cluster.state.peers.values()
-        assert peer.facts.not_ready == SHUTDOWN_REASON, "the item that comes back is not placed here"
+        assert peer.facts.not_ready == STOPPING, "the item that comes back is not placed here"
 
 
 async def test_stopping_jobs_before_adoption_stops_leftover_processes(tmp_path: Path) -> None:

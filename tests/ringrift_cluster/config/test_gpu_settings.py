@@ -9,14 +9,14 @@ import pytest
 from executors.machine.gpu.grant import parse_gpus_setting
 from executors.workloads import games
 from executors.workloads.nn.modelfile import NetSpec
-from ringrift_cluster.config import node_settings, settings_profiles
+from ringrift_cluster.config import settings_loader, settings_profiles
 from ringrift_cluster.config.members import SettingsError
 from statemachine.settings.game_configs import GameConfig
 
 
 def load(folder: Path, value: str) -> tuple[str, ...] | None:
     (folder / "node.toml").write_text(f"gpus = {value}\n")
-    return parse_gpus_setting(node_settings.load_node_settings({}, folder / "node.toml").gpus)
+    return parse_gpus_setting(settings_loader.load_node_settings({}, folder / "node.toml").gpus)
 
 
 @pytest.mark.parametrize(

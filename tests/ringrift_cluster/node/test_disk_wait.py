@@ -13,7 +13,7 @@ import pytest
 
 from ringrift_cluster.config.derived_config import NodeConfig, resolve_node_config
 from ringrift_cluster.config.members import NODE_ID_FILE
-from ringrift_cluster.config.node_settings import load_node_settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import disk_wait, process
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from tests.support.cluster import eventually, free_ports

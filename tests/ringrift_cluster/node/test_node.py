@@ -28,7 +28,7 @@ from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.derived_config import resolve_node_config
-from ringrift_cluster.config.node_settings import load_node_settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import process
 from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP, check_follower, detect_self_follow
 from ringrift_cluster.node.local_agent import LocalAgent

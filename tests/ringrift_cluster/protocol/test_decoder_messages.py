@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 import msgspec
 import pytest
 
-from ringrift_cluster.config import node_settings
+from ringrift_cluster.config import settings_loader
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.decoding import Undecodable, decode_json
 
@@ -46,10 +46,10 @@ def test_a_stage_error_names_the_table_and_the_field(tmp_path: Path):
 def test_a_node_setting_error_names_the_file_only_if_the_value_comes_from_it(tmp_path: Path):
     file = tmp_path / "node.toml"
     file.write_text('cpu_slots = "many"\n')
-    with pytest.raises(node_settings.SettingsError, match=r"cpu_slots.*node\.toml"):
-        node_settings.load_node_settings({}, file)
-    with pytest.raises(node_settings.SettingsError, match="cpu_slots") as caught:
-        node_settings.load_node_settings({"cpu_slots": "few"}, file)
+    with pytest.raises(settings_loader.SettingsError, match=r"cpu_slots.*node\.toml"):
+        settings_loader.load_node_settings({}, file)
+    with pytest.raises(settings_loader.SettingsError, match="cpu_slots") as caught:
+        settings_loader.load_node_settings({"cpu_slots": "few"}, file)
     assert file.name not in str(caught.value)
 
 
@@ -58,4 +58,4 @@ def test_an_empty_path_is_refused_instead_of_meaning_the_current_directory(tmp_p
     file = tmp_path / "node.toml"
     file.write_text(f'{name} = ""\n')
     with pytest.raises(node_settings.SettingsError, match=name):
-        node_settings.load_node_settings({}, file)
+        settings_loader.load_node_settings({}, file)

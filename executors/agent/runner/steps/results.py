@@ -6,6 +6,7 @@ import contextlib
 from dataclasses import replace
 from functools import partial
 
+from executors.agent.artifacts.durable_copies import stage_outputs
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome
@@ -84,6 +85,15 @@ async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
             end.failed(report)
         else:
             end.report = report
+
+
+async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
+    """On an ephemeral node, upload the outputs to another node before the result is reported."""
+    context = runner.context
+    if context.options.ephemeral and isinstance(end.report, CompleteJob):
+        digests = [output.digest for output in end.report.outputs]
+        with context.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
+            await runner.orders.await_interruptible_step(stage_outputs(context, runner.job.job, digests))
 
 
 def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore, at_ms: int) -> CompleteJob | Failure:

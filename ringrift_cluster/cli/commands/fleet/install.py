@@ -27,7 +27,8 @@ from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster
 from ringrift_cluster.config.members import NODE_ID, SettingsError, is_loopback, parse_member
-from ringrift_cluster.config.node_settings import Settings, load_node_settings
+from ringrift_cluster.config.node_settings import Settings
+from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install
 from ringrift_cluster.fleet.inventory import format_voter_entry, restrict_to_feature_level
 from ringrift_cluster.fleet.on_machine import format_toml_value

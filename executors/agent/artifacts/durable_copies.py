@@ -1,0 +1,61 @@
+"""Uploads the files of an ephemeral node to a storage node or a voter."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from functools import partial
+
+from executors.agent.context import AgentContext
+from executors.backoff import Backoff
+from executors.storage.upload import Uploader, UploadFailed
+from statemachine.artifacts import last_copies
+from statemachine.artifacts.replication import PlannedCopy
+from statemachine.replica import ReplicaError
+
+log = logging.getLogger(__name__)
+
+#: How long uploads of a job's outputs may keep failing before its result is reported without a second copy.
+STAGING_PATIENCE_S = 120.0
+
+
+async def upload_to_durable_node(context: AgentContext, digest: str, *, staged: bool = False) -> None:
+    """Upload a file to the first node that accepts it. `staged` means that the cluster does not list the file yet.
+
+    Raises UploadFailed, ReplicaError and OSError.
+    """
+    targets = await context.read(partial(last_copies.durable_targets, digest=digest))
+    targets.sort(key=lambda peer: context.transfers.backoff.remaining_backoff_s(peer.peer) > 0)
+    errors = []
+    with context.blobs.pin_files([digest]):
+        path = await context.run_in_disk_pool(context.blobs.path, digest)
+        if path is None:
+            return  # The cluster lists a copy from an earlier disk of this node.
+        size_bytes = (await context.run_in_disk_pool(path.stat)).st_size
+        for target in targets:
+            copy = PlannedCopy(digest, size_bytes, "", target.peer, target.address, sources=())
+            try:
+                await Uploader(context.transfers).send(path, copy, staged=staged)
+            except UploadFailed as error:
+                errors.append(str(error))
+            else:
+                return
+    raise UploadFailed(f"no storage node or voter accepted the upload: {'; '.join(errors) or 'none is alive'}")
+
+
+async def stage_outputs(context: AgentContext, job: str, digests: Iterable[str]) -> None:
+    """Upload a job's outputs before its result is reported, so that a counted result survives the loss of this disk."""
+    for digest in digests:
+        failing_since_s = None
+        for pause_s in Backoff(0.2, 5.0).retry_delays():
+            try:
+                await upload_to_durable_node(context, digest, staged=True)
+                break
+            except (UploadFailed, ReplicaError, OSError) as error:
+                failing_since_s = failing_since_s or context.clock.boot_s()
+                if context.clock.boot_s() - failing_since_s >= STAGING_PATIENCE_S:
+                    log.warning("event=outputs_not_uploaded job=%s error=%s", job, error)
+                    return
+                log.info("event=send_waits digest=%s error=%s", digest, error)
+                await asyncio.sleep(pause_s)

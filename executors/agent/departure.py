@@ -1,0 +1,228 @@
+"""Vacates a machine: after a preemption notice, at a shutdown that stops the jobs, or in a handover.
+
+A handover has a deadline, because the machine and its disk disappear afterwards. Its time is divided as follows:
+
+    up to 50 %    jobs save their state and exit; the remaining jobs are then killed
+    up to 85 %    results are reported, and files that only this node has are uploaded
+    up to 95 %    the node leaves the cluster
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from functools import partial
+
+from msgspec.structs import replace
+
+from executors.agent.artifacts.durable_copies import upload_to_durable_node
+from executors.agent.artifacts.replication import SshHostStorage
+from executors.agent.artifacts.service import StorageService
+from executors.agent.context import AgentContext
+from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender
+from executors.agent.reconcile import JobStartLimiter
+from executors.agent.runner.job_runners import JobRunnerRegistry
+from executors.storage.upload import UploadFailed
+from statemachine.artifacts import last_copies
+from statemachine.commands import FEATURE_LEVELS
+from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer
+from statemachine.replica import Consistency, Halted, ReplicaError
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.peers import STOPPING
+
+log = logging.getLogger(__name__)
+
+#: Timeout for the final check for a preemption notice during shutdown.
+FINAL_NOTICE_TIMEOUT_S = 2.0
+#: Time that a stopping node waits for the cluster to acknowledge that it accepts no new jobs, or that it has left.
+ACK_TIMEOUT_S = 2.0
+#: Time limit for copying artifacts to other nodes when the machine is being preempted.
+EVACUATION_TIMEOUT_S = 30.0
+#: The fractions of a handover's time by which its steps must be complete.
+NOT_READY_BY, JOBS_BY, UPLOADS_BY, LEAVE_BY = 0.1, 0.5, 0.85, 0.95
+RETRY_S = 0.2
+#: Time for the leader of a new cluster to raise the feature level.
+LEVEL_WAIT_S = 10.0
+
+
+async def require_ephemeral_support(context: AgentContext) -> None:
+    """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
+    required, deadline_s = FEATURE_LEVELS[JoinEphemeralPeer], None
+    while (level := context.feature_level) < required:
+        with contextlib.suppress(ReplicaError):
+            await context.replica.read(lambda state: None, consistency=Consistency.LINEARIZABLE)
+            deadline_s = deadline_s or context.clock.boot_s() + LEVEL_WAIT_S
+            if context.feature_level < required and context.clock.boot_s() > deadline_s:
+                raise AgentRefused(
+                    f"an ephemeral node requires feature level {required}, but the cluster is at level {level}; "
+                    "raise it with `ringrift-node feature-level`, or start this node without --ephemeral"
+                )
+        await asyncio.sleep(RETRY_S)
+
+
+class Departure:
+    """Stops an agent's jobs and saves their files elsewhere. Use it only from the agent's event loop."""
+
+    def __init__(
+        self,
+        context: AgentContext,
+        heartbeat: HeartbeatSender,
+        runners: JobRunnerRegistry,
+        storage: StorageService | SshHostStorage,
+        limits: JobStartLimiter,
+    ) -> None:
+        self._context = context
+        self._heartbeat = heartbeat
+        self._runners = runners
+        self._storage = storage
+        self._limits = limits
+        self._saved_while_leaving = False
+        self._is_handing_over = False
+        #: Files that another node has accepted during the handover, even if the cluster state does not show it yet.
+        self._uploaded: set[str] = set()
+        #: Whether a handover has reported every job, uploaded every file and left the cluster.
+        self.is_complete = False
+
+    def refusal(self) -> str:
+        """Return why the time limit or the owner's schedule blocks new jobs, or an empty string."""
+        options = self._context.options
+        if 0 < options.last_start_ms <= self._context.clock.wall_ms():
+            return f"{STOPPING} soon, because of its time limit"
+        return options.notice.refusal()
+
+    async def watch_notice(self) -> None:
+        """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""
+        context, notice = self._context, self._context.options.notice
+        while notice.has_sources:
+            notice_text = await notice.poll()
+            if self._is_handing_over:
+                break
+            if notice_text != context.notice:
+                log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
+                context.notice = notice_text
+                # After a withdrawal, the maintenance loop updates `not_ready`, since other reasons may apply.
+                if notice_text:
+                    self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=notice_text))
+            if notice_text:
+                self._runners.stop_all(notice_text)
+                self._storage.replicate_now()
+            await asyncio.sleep(context.options.notice_every_s)
+        await asyncio.Event().wait()
+
+    async def is_taken_away(self) -> bool:
+        """Return whether the machine is being preempted. Poll again: some providers give notice only at shutdown."""
+        context = self._context
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(FINAL_NOTICE_TIMEOUT_S):
+                context.notice = await context.options.notice.poll() or context.notice
+        return bool(context.notice)
+
+    def on_checkpoint_saved(self) -> None:
+        """Replicate a new checkpoint immediately during preemption. A shutdown replicates it after all jobs end."""
+        self._saved_while_leaving |= self._limits.leaving
+        if self._context.notice and not self._is_handing_over:
+            self._storage.replicate_now()
+
+    async def stop_jobs(self, *, leave: bool) -> None:
+        """Stop the jobs with their full grace period. With `leave`, also leave unless a last copy is here."""
+        context, runners = self._context, self._runners
+        is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
+        runners.stop_all("the node is stopping")
+        grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
+        if runners.tasks:
+            await asyncio.wait(runners.tasks.values(), timeout=grace_s + context.options.margin_s + 5.0)
+        if context.notice or self._saved_while_leaving:
+            await self._storage.replicate_within(EVACUATION_TIMEOUT_S)
+        if leave and is_connected and not runners.tasks:
+            with contextlib.suppress(TimeoutError, ReplicaError):
+                async with asyncio.timeout(ACK_TIMEOUT_S):
+                    if not await self._last_copies():
+                        await self._leave("the node was stopped")
+
+    async def hand_over(self, within_s: float) -> None:
+        """Stop the jobs, upload the files that only this node has, and leave the cluster, within `within_s` seconds."""
+        context, runners, loop = self._context, self._runners, asyncio.get_running_loop()
+        if context.notice and context.options.notice.left_s is not None:
+            within_s = min(within_s, max(context.options.notice.left_s, ACK_TIMEOUT_S))
+        start_s, self._is_handing_over = loop.time(), True
+        # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
+        context.notice = context.notice or STOPPING
+        await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
+        runners.stop_all("the node is leaving the cluster")
+        if runners.tasks:
+            await asyncio.wait(runners.tasks.values(), timeout=start_s + within_s * JOBS_BY - loop.time())
+        for runner in runners.values():
+            if runner.is_alive:
+                runner.kill()
+        if not self._heartbeat.joined:
+            self.is_complete = not runners.tasks
+            return
+        unfinished = ["some results or files were not uploaded", "the cluster did not confirm that the node left"]
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(start_s + within_s * UPLOADS_BY):
+                await self._upload_last_copies()
+                unfinished.pop(0)
+        # Leaving requeues the node's work items immediately, which is safe only if their processes have ended.
+        if not any(runner.is_alive for runner in runners.values()):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(start_s + within_s * LEAVE_BY):
+                    await self._leave("the node handed over its work")
+                    unfinished.pop()
+        self.is_complete = not unfinished
+        if unfinished:
+            log.error("event=handover_incomplete detail=%s", "; ".join(unfinished))
+        else:
+            log.info("event=handed_over files=%d took_s=%.1f", len(self._uploaded), loop.time() - start_s)
+
+    async def _refuse_new_jobs(self, within_s: float) -> bool:
+        """Report the node as not ready, so that requeued items do not return. Return whether the cluster confirmed."""
+        self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=STOPPING))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                await self._heartbeat.told()
+                return True
+        return False
+
+    async def _last_copies(self) -> list[Artifact]:
+        """Return the files that only this node has, the most valuable and newest first. Raises ReplicaError."""
+        rows = await self._context.read(partial(last_copies.last_copies_on_node, node=self._context.peer))
+        pending = (row for row in rows if row.digest not in self._uploaded)
+        return sorted(pending, key=lambda row: (last_copies.copy_priority(row.kind), -row.created_at_ms))
+
+    async def _upload_last_copies(self) -> None:
+        """Upload files until every job is reported and no file exists only on this node."""
+        while True:
+            are_jobs_reported = not self._runners.tasks
+            try:
+                rows = await self._last_copies()
+            except ReplicaError as error:
+                log.info("event=handover_waits error=%s", error)
+            else:
+                results = [await self._upload(row) for row in rows]
+                if are_jobs_reported and all(results):
+                    return
+            await asyncio.sleep(RETRY_S)
+
+    async def _upload(self, row: Artifact) -> bool:
+        try:
+            await upload_to_durable_node(self._context, row.digest)
+        except (UploadFailed, ReplicaError, OSError) as error:
+            log.info("event=handover_waits digest=%s error=%s", row.digest, error)
+            return False
+        self._uploaded.add(row.digest)
+        return True
+
+    async def _leave(self, reason: str) -> None:
+        """Leave the cluster, retrying until it responds."""
+        self._heartbeat.is_leaving = True
+        while True:
+            try:
+                await self._context.propose([LeavePeer(self._context.peer, self._heartbeat.incarnation, reason)])
+            except Halted:
+                return  # Leaving ends the node's token, so the replica can be disconnected before the response arrives.
+            except ReplicaError as error:
+                log.info("event=handover_waits error=%s", error)
+                await asyncio.sleep(RETRY_S)
+            else:
+                return

@@ -1,0 +1,196 @@
+"""Ephemeral nodes as real processes: the handover, an empty disk, the time limit, and PID 1 with a read-only root."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from msgspec.structs import replace
+
+from statemachine import settings as st
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.settings.templates import Template
+from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.state_machine import setting
+
+pytestmark = pytest.mark.long("chaos")
+
+#: Counts steps in its checkpoint. It records the step at which it resumed, and the step that it saved on SIGTERM.
+COUNTER = """
+import os, pathlib, signal, sys, time
+saved, trace = pathlib.Path("checkpoint/step"), open(sys.argv[1], "a", buffering=1)
+step = int(saved.read_text()) if saved.exists() else 0
+stopping = []
+signal.signal(signal.SIGTERM, lambda *_: stopping.append(sys.argv[2] != "deaf"))
+print("resumed", step, file=trace)
+while not any(stopping):
+    step += 1
+    pathlib.Path("next").write_text(str(step))
+    os.replace("next", saved)
+    time.sleep(0.4)
+print("saved", step, file=trace)
+sys.exit(143)
+"""
+TIMING = st.Timing(heartbeat_ms=500, suspect_after_ms=3_000, dead_after_ms=4_000)
+
+
+class Site:
+    """One voter that requires tokens, and the ephemeral nodes that a test starts."""
+
+    def __init__(self, voter: NodeProcess, folder: Path) -> None:
+        self.voter, self.folder = voter, folder
+        self.name, self.trace = folder.name[-20:].lstrip("_"), folder / "trace"
+        self.processes: list[subprocess.Popen[bytes]] = []
+        self.token = voter.post("/tokens", {"name": self.name, "scope": "join", "uses": 1}).json()["secret"]
+        (folder / "tmp").mkdir()
+
+    def start(self, *flags: str, launcher: tuple[str, ...] = ()) -> subprocess.Popen[bytes]:
+        command = [*launcher, sys.executable, "-m", "ringrift_cluster", "serve", "--ephemeral", "--node-id", self.name]
+        command += ["--cluster", self.voter.cluster, "--disk-floor-percent", "0", *flags]
+        variables = {"RINGRIFT_JOIN_TOKEN": self.token, "TMPDIR": str(self.folder / "tmp")}
+        with (self.folder / "log").open("ab") as log:
+            self.processes.append(subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log))
+        return self.processes[-1]
+
+    def submit(self, habit: str = "plain") -> None:
+        template = Template(argv=("{python}", "-c", COUNTER, str(self.trace), habit))
+        self.voter.propose(setting("template/count", template), AddWork(self.name, "selfplay", template="count"))
+
+    def steps(self, word: str) -> list[int]:
+        lines = self.trace.read_text().splitlines() if self.trace.exists() else []
+        return [int(line.split()[1]) for line in lines if line.startswith(word)]
+
+    def wait_for_start(self, count: int) -> None:
+        eventually(lambda: len(self.steps("resumed")) == count, f"start {count} of the job", 60.0)
+
+    def table(self, name: str) -> dict[str, Any]:
+        return dict(self.voter.get("/state/dump")["tables"][name])
+
+    def kill_all(self) -> None:
+        for process in self.processes:
+            if process.poll() is None:
+                for member in [psutil.Process(process.pid), *psutil.Process(process.pid).children(recursive=True)]:
+                    with contextlib.suppress(psutil.NoSuchProcess):
+                        member.kill()
+                process.wait()
+
+
+@pytest.fixture(scope="module")
+def voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    cluster = TestCluster(tmp_path_factory.mktemp("voters"), voters=1, followers=0, token="root-token-of-this-test")
+    try:
+        cluster.start()
+        yield cluster.leader()
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def site(voter: NodeProcess, tmp_path: Path) -> Iterator[Site]:
+    voter.propose(setting("timing", TIMING))
+    site = Site(voter, tmp_path)
+    yield site
+    site.kill_all()
+    if site.name in site.table("work"):
+        voter.propose(CancelWork(site.name))
+
+
+def test_a_job_resumes_on_an_empty_disk_after_each_kind_of_signal(site: Site):
+    site.submit()
+    for count, numbers in enumerate([(signal.SIGTERM,), (signal.SIGUSR1, signal.SIGTERM)], 1):
+        node = site.start()
+        site.wait_for_start(count)
+        for number in numbers:
+            node.send_signal(number)
+        assert node.wait(25) == 0
+        assert site.table("peers")[site.name]["left"]
+        assert site.table("tokens")[f"node:{site.name}"]["ended"]
+        assert not list((site.folder / "tmp").iterdir())
+        assert site.voter.get("/status")["alarms"] == []
+    site.start()
+    site.wait_for_start(3)
+    assert site.steps("resumed") == [0, *site.steps("saved")]
+
+
+def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_checkpoint(site: Site):
+    site.voter.propose(setting("timing", replace(TIMING, checkpoint_ms=500)))
+    site.submit()
+    site.start()
+    eventually(
+        lambda: any(
+            row["job"].startswith(site.name) and "v1" in row["holders"] for row in site.table("artifacts").values()
+        ),
+        "a checkpoint on the voter",
+        60.0,
+    )
+    site.kill_all()
+    site.start()
+    site.wait_for_start(2)
+    assert site.steps("resumed")[1] > 0
+
+
+def test_a_node_with_its_old_disk_keeps_a_valid_token_and_replaces_an_ended_one(site: Site):
+    disk = ("--data-dir", str(site.folder / "data"))
+    assert site.start(*disk, "--exit-when-idle", "4s").wait(60) == 0
+    first = site.table("tokens")[f"node:{site.name}"]["created_at_ms"]
+    node = site.start(*disk)
+    eventually(lambda: site.table("peers")[site.name]["status"] == "alive", "the node to return", 60.0)
+    second = site.table("tokens")[f"node:{site.name}"]["created_at_ms"]
+    node.kill()
+    assert site.start(*disk, "--exit-when-idle", "4s").wait(60) == 0
+    assert first != second == site.table("tokens")[f"node:{site.name}"]["created_at_ms"]
+
+
+def test_the_time_limit_holds_even_if_the_job_ignores_sigterm(site: Site):
+    site.submit("deaf")
+    ends_at = time.time() + 20
+    assert site.start("--ends-at", str(ends_at), "--handover-s", "6").wait(60) == 0
+    assert time.time() < ends_at
+    assert len(site.steps("resumed")) == 1
+    assert site.table("work")[site.name]["status"] == "pending"
+
+
+def test_without_a_cluster_the_node_exits_by_the_deadline_and_keeps_its_files(site: Site):
+    site.submit()
+    node = site.start("--handover-s", "3")
+    site.wait_for_start(1)
+    assert site.voter.process is not None
+    site.voter.process.send_signal(signal.SIGSTOP)
+    try:
+        node.terminate()
+        assert node.wait(5) == 75
+    finally:
+        site.voter.process.send_signal(signal.SIGCONT)
+    assert len(site.steps("saved")) == 1
+    assert list((site.folder / "tmp").iterdir())
+
+
+@pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
+def test_as_pid_1_with_a_read_only_root_the_node_reaps_orphans_and_hands_over(site: Site):
+    site.submit()
+    folder = str(site.folder)
+    sandbox = ("bwrap", "--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc", "--bind", folder, folder)
+    container = site.start(launcher=(*sandbox, "--unshare-pid", "--as-pid-1"))
+    site.wait_for_start(1)
+    (init,) = psutil.Process(container.pid).children()
+    (node,) = init.children()
+    (shim,) = node.children()
+    orphans = shim.children()
+    shim.kill()
+    eventually(lambda: not any(orphan.is_running() for orphan in orphans), "the orphans to be reaped")
+    site.wait_for_start(2)
+    init.terminate()
+    assert container.wait(25) == 0
+    site.start()
+    site.wait_for_start(3)
+    assert site.steps("resumed")[2] == site.steps("saved")[-1]

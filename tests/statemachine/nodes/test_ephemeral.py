@@ -1,0 +1,164 @@
+"""Ephemeral nodes: their removal, the alerts that they do not raise, and the rules for reclaiming their IDs."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import astuple, replace
+
+from statemachine import settings as st
+from statemachine.alarms.current import active_alarms
+from statemachine.artifacts import last_copies
+from statemachine.cluster.tokens import NODE_EXPIRED
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer, JoinPeer, LeavePeer, RemovePeer
+from statemachine.commands.tokens import (
+    CreateEphemeralJoinToken,
+    CreateToken,
+    RedeemToken,
+    RevokeJoinToken,
+    RevokeToken,
+)
+from statemachine.errors import Code
+from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
+from statemachine.schema.peers import PREEMPTED, STOPPING
+from statemachine.types import Scope, VoterInfo
+from tests.support.state_machine import Cluster, bound, digest_of, facts, given, item, node, setting, started
+
+DEAD_MS = st.Timing().dead_after_ms + 2_000
+
+
+def ephemeral(join: JoinPeer) -> JoinEphemeralPeer:
+    return JoinEphemeralPeer(*astuple(join))
+
+
+def join_value(name: str = "value", uses: int = 1, secret: str = "") -> CreateEphemeralJoinToken:
+    return CreateEphemeralJoinToken(name, digest_of(secret or name), uses=uses)
+
+
+def plain_token(name: str = "value") -> CreateToken:
+    return CreateToken(name, Scope.JOIN, digest_of(name), uses=1)
+
+
+def redeem(secret: str, peer: str = "pod", join: str = "value") -> RedeemToken:
+    return RedeemToken(join, peer, digest_of(secret))
+
+
+def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> Cluster:
+    return given(RaiseFeatureLevel(4), token or join_value(), redeem("first"), ephemeral(node("pod")))
+
+
+def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
+    cluster = with_pod()
+    cluster.do(LeavePeer("pod", 1))
+    assert cluster.state.tokens["node:pod"].ended
+    assert cluster.state.index.departed == {"pod"}
+    assert "pod" in cluster.after(EPHEMERAL_RETENTION_MS - 2_000).state.peers
+    assert "pod" not in cluster.after(4_000).state.peers
+
+
+def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
+    cluster = with_pod()
+    cluster.do(item("w", "training"), bound("w", "pod"), started("w"))
+    lease_ms = cluster.job("w").lease_ms
+    assert lease_ms > DEAD_MS + EPHEMERAL_RETENTION_MS
+    assert cluster.after(lease_ms - 2_000).status("w") == "running"
+    cluster.do(LeavePeer("pod", 1))
+    assert "pod" not in cluster.after(4_000).state.peers
+    assert cluster.status("w") == "pending"
+
+
+def test_the_removal_of_a_silent_node_ends_its_token():
+    cluster = with_pod().after(DEAD_MS + EPHEMERAL_RETENTION_MS)
+    assert (cluster.state.peers.get("pod"), cluster.state.tokens["node:pod"].ended) == (None, NODE_EXPIRED)
+
+
+def test_a_node_that_restarts_as_permanent_is_kept_and_cannot_be_reclaimed():
+    cluster = with_pod()
+    cluster.do(node("pod", incarnation=2))
+    cluster.after(DEAD_MS + EPHEMERAL_RETENTION_MS)
+    assert not cluster.state.peers["pod"].may_be_absent
+    cluster.refuses(redeem("second"), Code.CONFLICT, "'pod'")
+
+
+@pytest.mark.parametrize("token", [join_value(), plain_token()])
+@pytest.mark.parametrize("end", ["left", "dead", "removed"])
+def test_an_id_is_reclaimed_without_a_use_once_its_node_is_gone(token, end: str):
+    cluster = with_pod(token)
+    cluster.refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+    cluster.after(60_000).refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+    if end == "left":
+        cluster.do(LeavePeer("pod", 1))
+    else:
+        cluster.after(DEAD_MS + EPHEMERAL_RETENTION_MS * (end == "removed"))
+    cluster.do(redeem("second"), redeem("second"))
+    assert cluster.state.tokens["value"].used == 1
+    assert digest_of("first") not in cluster.state.index.tokens
+    # The successor has its token but is not listed as alive yet.
+    cluster.after(2_000).refuses(redeem("third"), Code.INELIGIBLE, "'pod'")
+    cluster.after(DEAD_MS).do(redeem("third"))
+
+
+def test_another_join_token_gets_the_id_only_after_the_removal():
+    cluster = with_pod()
+    cluster.do(join_value("other"), plain_token("plain"), LeavePeer("pod", 1))
+    for join in ("other", "plain"):
+        cluster.refuses(redeem("second", join=join), Code.INELIGIBLE, "'pod'")
+    cluster.after(EPHEMERAL_RETENTION_MS + 2_000).do(redeem("second", join="other"))
+
+
+def test_a_new_join_token_with_an_old_name_reclaims_nothing():
+    cluster = with_pod().after(DEAD_MS)
+    cluster.do(RevokeToken("value"), join_value(secret="new"))
+    cluster.refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+
+
+def test_a_join_value_never_takes_the_id_of_a_permanent_node():
+    voters = ConfigureVoters((VoterInfo("v", "v:1", "http://v:2"),))
+    host = setting("host/ssh-1", st.Host(gateway="box", address="127.0.0.1", user="u"))
+    cluster = given(RaiseFeatureLevel(4), voters, join_value(), node("box"), host).after(DEAD_MS)
+    for peer in ("v", "box", "ssh-1"):
+        cluster.refuses(redeem("first", peer), Code.CONFLICT, f"'{peer}'")
+    cluster.refuses(ephemeral(node("v")), Code.INVALID, "'v'")
+
+
+@pytest.mark.parametrize("command", [RevokeToken("node:pod"), RemovePeer("pod")])
+def test_a_node_that_an_operator_expelled_needs_another_use(command):
+    cluster = with_pod().after(DEAD_MS)
+    cluster.do(command)
+    cluster.after(EPHEMERAL_RETENTION_MS).refuses(redeem("second"), Code.ILLEGAL_TRANSITION, "'value'")
+
+
+def test_revoking_a_join_token_with_its_nodes_spares_other_nodes():
+    cluster = with_pod(join_value(uses=0))
+    cluster.do(redeem("b", "pod-2"), join_value("other"), redeem("c", "pod-3", "other"), RevokeToken("value"))
+    assert cluster.do(RevokeJoinToken("value", "leaked")) == ["pod", "pod-2"]
+    assert sorted(name for name, token in cluster.state.tokens.items() if not token.ended) == ["node:pod-3", "other"]
+    cluster.refuses(RevokeJoinToken("node:pod-3"), Code.INVALID, "'node:pod-3'")
+
+
+def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
+    cluster = with_pod(join_value(uses=0))
+    cluster.do(setting("limits", st.Limits(tokens=2)))
+    cluster.refuses(redeem("b", "pod-2"), Code.LIMIT)
+    cluster.do(LeavePeer("pod", 1), redeem("b", "pod-2"))
+    assert set(cluster.state.tokens) == {"value", "node:pod-2"}
+
+
+@pytest.mark.parametrize(("reason", "alerts"), [(STOPPING, []), (f"{PREEMPTED}: now", []), ("low disk", ["not_ready"])])
+def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]):
+    cluster = given(RaiseFeatureLevel(4), ephemeral(replace(node("pod"), facts=facts(not_ready=reason))))
+    assert [alarm.kind for alarm in active_alarms(cluster.state)] == alerts
+    file = RegisterArtifact(digest=digest_of("f"), size_bytes=1, artifact_kind="file", config="", peer="pod")
+    cluster.do(file, DrainPeer("pod", True))
+    assert active_alarms(cluster.after(DEAD_MS).state) == ()
+
+
+def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():
+    def labelled(name: str) -> JoinPeer:
+        return replace(node(name), facts=facts(labels=("storage",)), address=f"http://{name}")
+
+    voter = replace(node("v"), role="voter", address="http://v")
+    cluster = given(RaiseFeatureLevel(4), voter, labelled("disk"), ephemeral(labelled("pod")), node("box"))
+    assert [peer.peer for peer in last_copies.durable_targets(cluster.state, digest_of("f"))] == ["disk", "v"]
+    assert "pod" not in last_copies.remaining_holders(cluster.state)
