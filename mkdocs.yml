@@ -53,6 +53,7 @@ nav:
       - concepts/glossary.md
   - Training guides:
       - training/integrate-engine.md
+      - training/stage-commands.md
       - training/update-code.md
       - training/import.md
       - training/replay-buffer.md
