@@ -201,7 +201,8 @@ class Take(Value, frozen=True):
     #: The name of the input.
     name: Id
     work: Ref
-    #: The path or kind of the output. If empty, the first output is used.
+    #: The path or kind of the output. If empty, the first output is used. From feature level 4, `*` selects all
+    #: outputs and `*KIND` all of one kind; each input's name is then `name`, a number and the name of the file.
     output: Short = ""
 
 
@@ -241,7 +242,7 @@ class MatchResult(Value, frozen=True):
 class Evidence(Value, frozen=True):
     """The statistics on which the decision to promote or reject a model was based."""
 
-    #: One of "gauntlet", "initial" or "operator", or "validation" for a model that failed validation.
+    #: One of "gauntlet", "initial", "operator" or "ungated", or "validation" for a model that failed validation.
     kind: Short
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     games: Count = 0

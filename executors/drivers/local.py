@@ -57,7 +57,7 @@ class LocalDriver:
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        populate_task = asyncio.ensure_future(run_in_thread_pool(self._starts, folder.populate, files, template))
+        populate_task = asyncio.ensure_future(run_in_thread_pool(self._starts, folder.populate, files, template, True))
         try:
             await asyncio.shield(populate_task)
         except asyncio.CancelledError:

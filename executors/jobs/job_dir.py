@@ -37,8 +37,9 @@ import msgspec
 from executors.jobs import checkpoint_archive, environment, output_patterns, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED_DIGEST_FILE, BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
+from executors.jobs.input_files import place_inputs
 from executors.process import control as process_control
-from executors.storage.file_copies import link_or_copy_input, remove_tree
+from executors.storage.file_copies import remove_tree
 from executors.storage.store import BlobStore, FileTooLarge
 from executors.text import decoder_errors, lenient_json
 from executors.types import Progress
@@ -126,7 +127,7 @@ class JobDir:
         process_control.ensure_private_dir(self.path)
         lists: dict[str, Path] = {}
         for prefix in templates.input_list_prefixes(template):
-            paths = sorted(str(p) for n, p in inputs.items() if n.startswith(prefix))
+            paths = [inputs[name] for name in templates.listed_inputs(inputs, prefix)]
             name = templates.input_list_file_name(prefix)
             (self.path / name).write_text("".join(f"{p}\n" for p in paths))
             lists[prefix] = program.folder / name
@@ -143,20 +144,17 @@ class JobDir:
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
         return templates.JobPaths(program.folder, program.python, inputs, lists)
 
-    def populate(self, files: Mapping[str, Path], template: Template) -> None:
+    def populate(self, files: Mapping[str, Path], template: Template, stored: bool = False) -> None:
         """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.
 
-        Raises NotInstalled and OSError.
+        `stored` means that the files belong to the artifact store. Raises NotInstalled, OSError and ValueError.
         """
         private = environment.private_directory_variables(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / id_to_file_name(self.work)
         self.commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
         )
-        for name, source in templates.input_files(template, files).items():
-            target = self.path / "inputs" / name
-            target.parent.mkdir(parents=True, exist_ok=True)
-            link_or_copy_input(source, target)
+        place_inputs(self.path, templates.input_files(template, files), state=template.state, stored=stored)
 
     @property
     def commit(self) -> str:
@@ -235,9 +233,13 @@ class JobDir:
             return None
 
     def output(self, path: str) -> Path | None:
-        """Return the path of a regular file under out/, or None if it is missing or a link points outside out/."""
+        """Return the path of a file or directory under out/, or None if it is missing or a link points outside."""
         file = self.out / path
-        if file.is_symlink() or not file.is_file() or not file.resolve().is_relative_to(self.out.resolve()):
+        if (
+            file.is_symlink()
+            or not (file.is_file() or file.is_dir())
+            or not file.resolve().is_relative_to(self.out.resolve())
+        ):
             return None
         return file
 

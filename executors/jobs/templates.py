@@ -19,6 +19,7 @@ import regex
 
 from executors.engines import modes as engine_modes
 from executors.jobs.environment import job_environment
+from executors.jobs.input_files import STATE_DIR
 from executors.process.shim_client import ShimOrder
 from statemachine.commands.work import AddWork
 from statemachine.schema.jobs import Job
@@ -90,6 +91,23 @@ def used_parameter_names(template: Template) -> set[str]:
     return names | {"engine"} if engine_modes.find_program(template.argv) else names
 
 
+def input_placeholders(template: Template) -> tuple[set[str], set[str]]:
+    """Return the names that a template uses for single values, and the prefixes that it uses for lists of inputs."""
+    names = _template_placeholders(template)
+    single = {_strip_placeholder_modifiers(name) for name in names if not name.startswith("each:")}
+    listed = {_strip_placeholder_modifiers(name) for name in names if name.startswith("each:")}
+    return single, listed | {*input_list_prefixes(template)}
+
+
+def listed_inputs(inputs: Collection[str], prefix: str) -> list[str]:
+    """Return the sorted names of the inputs that `{each:PREFIX}` and `{inputs:PREFIX}` select.
+
+    A stage may get its first file twice, as `data` and as `data-0000-NAME`. The list has it once.
+    """
+    repeated = {name.partition("-0000-")[0] for name in inputs if "-0000-" in name}
+    return sorted(name for name in inputs if name.startswith(prefix) and name not in repeated)
+
+
 def missing_placeholders(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
     unavailable = {
@@ -98,6 +116,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
     available = {*BUILT_IN} - unavailable | {*work.params, *inputs, *template.defaults}
+    available |= {"state"} if template.state else set()
     if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
         return []
     texts = [
@@ -210,6 +229,8 @@ def _validate_output_rule(rule: OutputRule, template: Template) -> list[str]:
             f"{location} has distinct {rule.distinct!r}; "
             "distinct requires count and must be a JSON key or TABLE:GAME:MOVE"
         )
+    if rule.directory and (rule.count or rule.counts):
+        problems.append(f"{location} is a directory, whose contents cannot be counted; use `summary` for counts")
     if bool(rule.count) != bool(rule.unit):
         problems.append(f"{location} must set both count and unit, or neither")
     return problems
@@ -238,6 +259,8 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     }
     if template.tree:
         built_in["tree"] = str(paths.job_dir / "tree")
+    if template.state:
+        built_in["state"] = str(paths.job_dir / STATE_DIR)
     if template.private:
         built_in |= {"home": str(paths.job_dir / "home"), "tmp": str(paths.job_dir / "tmp")}
 
@@ -282,7 +305,7 @@ def _expand_each_placeholder(text: str, inputs: Collection[str], params: Collect
     match = _EACH.search(text)
     if not match:
         return [text]
-    names = sorted(name for name in inputs if name.startswith(match[1]))
+    names = listed_inputs(inputs, match[1])
     names = names or [name for name in params if name == match[1]]
     return [text.replace(match[0], f"{{{name}{match[2]}}}") for name in names]
 

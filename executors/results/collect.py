@@ -32,6 +32,7 @@ from executors.process.shim_client import ExitRecord
 from executors.results import outcome, summary
 from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import SummaryValues
+from executors.storage import directory_archive
 from executors.text import decoder_errors
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.artifacts import RECORDS
@@ -54,6 +55,7 @@ OTHER_DIRS = ("tree", "home")
 MAX_QUOTED_CHARS = 200
 #: Suffixes of the auxiliary files that SQLite creates next to a database.
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
+_DIGITS = regex.compile(r"[0-9]+")
 
 
 class NoUsableResult(Exception):  # noqa: N818
@@ -149,6 +151,21 @@ def _missing_result_message(template: Template) -> str:
     return f"the program exited without producing a result; the template expects {', '.join(expected)}"
 
 
+def _missing_output_message(folder: Path, rule: OutputRule) -> str:
+    """Explain why a required rule matched nothing, including a mix-up of files and directories."""
+    matches = list(islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED))
+    if not rule.directory and (directory := next((path for path in matches if path.is_dir()), None)):
+        return (
+            f"the output {directory.name!r} is a directory, but the pattern {rule.glob!r} matches only files; declare "
+            f'it as {{ dir = "{rule.glob}", kind = "{rule.kind}" }} in ringrift.toml (`directory` in a template)'
+        )
+    if rule.directory and matches:
+        problem = "a file" if matches[0].is_file() else "empty or a link"
+        return f"the output {matches[0].name!r} is {problem}, but the template requires a directory with files"
+    expected = "directory" if rule.directory else "file"
+    return f"the program produced no {expected} matching {rule.glob!r}, which the template requires"
+
+
 def _add_files_to_result(
     folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, completed: bool
 ) -> ResultFile:
@@ -163,7 +180,7 @@ def _add_files_to_result(
         for output in rule_outputs:
             rule_counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
         if completed and not rule.optional and not rule_outputs:
-            raise NoUsableResult(f"the program produced no file matching {rule.glob!r}, which the template requires")
+            raise NoUsableResult(_missing_output_message(folder, rule))
         if completed and not rule.optional and rule.unit and not total:
             raise NoUsableResult(
                 f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
@@ -213,7 +230,7 @@ def _collect_rule_outputs(
                 if completed:
                     raise NoUsableResult(f"cannot count the contents of output file {path.name}: {error}") from error
                 continue  # The stopped program left this file incomplete. Other files may be complete.
-        elif path.stat().st_size == 0:
+        elif not rule.directory and path.stat().st_size == 0:
             continue
         outputs.append(ResultOutput(_move_to_out(folder, path), rule.kind, counts))
     return outputs
@@ -243,17 +260,30 @@ def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[Outpu
 
 
 def _files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
-    """Return the regular files that match a rule, excluding symbolic links and paths outside the job directory."""
-    root = folder if rule.glob.split("/")[0] in OTHER_DIRS else folder / "out"
+    """Return the paths that match a rule in numeric order, excluding links and paths outside the job directory."""
     job_root = folder.resolve()
     return [
         path
-        for path in sorted(islice(root.glob(rule.glob), MAX_LISTED))
-        if path.is_file()
+        for path in sorted(islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED), key=_numeric_order)
+        if (is_directory_output(path) if rule.directory else path.is_file())
         and not path.is_symlink()
         and not path.name.endswith(_SQLITE_FILES)
         and path.resolve().is_relative_to(job_root)
     ]
+
+
+def _rule_root(folder: Path, rule: OutputRule) -> Path:
+    return folder if rule.glob.split("/")[0] in OTHER_DIRS else folder / "out"
+
+
+def is_directory_output(path: Path) -> bool:
+    """Return whether a path is a directory with files, or such a directory that an SSH host has packed."""
+    return directory_archive.is_archive(path) if path.is_file() else directory_archive.has_files(path)
+
+
+def _numeric_order(path: Path) -> tuple[list[str], Path]:
+    """Return a sort key under which epoch_9 precedes epoch_10."""
+    return [_DIGITS.sub(lambda number: number[0].zfill(MAX_NAME_CHARS), part) for part in path.parts], path
 
 
 def _published_path(folder: Path, path: Path) -> Path:

@@ -35,10 +35,11 @@ def pack(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
     with gzip.GzipFile("", "wb", 3, file, mtime=0) as packed:  # noqa: SIM117 - close the tar before the gzip stream
         with tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar:
             for path in sorted(set(paths)):
-                _add_archive_entry(tar, root, path)
+                add_archive_entry(tar, root, path)
 
 
-def _add_archive_entry(tar: tarfile.TarFile, root: Path, path: str) -> None:
+def add_archive_entry(tar: tarfile.TarFile, root: Path, path: str) -> None:
+    """Add a file or link with a fixed time and mode. Raises OSError and TreeArchiveError."""
     member, source = tarfile.TarInfo(path), root / path
     member.mtime = _FIXED_MTIME_S
     if source.is_symlink():
@@ -66,7 +67,7 @@ def unpack(packed: Path, folder: Path) -> None:
     folder.mkdir(parents=True)
     try:
         with tarfile.open(packed, "r|gz") as tar:
-            _extract_members(tar, folder)
+            extract_members(tar, folder)
     except (tarfile.TarError, zlib.error, EOFError, ValueError, FileExistsError, NotADirectoryError) as error:
         remove_tree(folder)
         raise TreeArchiveError(f"{packed.name} is corrupt or is not a project archive: {error}") from error
@@ -75,7 +76,8 @@ def unpack(packed: Path, folder: Path) -> None:
         raise
 
 
-def _extract_members(tar: tarfile.TarFile, folder: Path) -> None:
+def extract_members(tar: tarfile.TarFile, folder: Path) -> None:
+    """Extract all members into `folder`, refusing any that would leave it. Raises OSError and TreeArchiveError."""
     links = []
     for member in tar:
         path = PurePosixPath(member.name)
@@ -85,6 +87,9 @@ def _extract_members(tar: tarfile.TarFile, folder: Path) -> None:
             )
         target = folder / path
         target.parent.mkdir(parents=True, exist_ok=True)
+        if member.isdir():
+            target.mkdir(exist_ok=True)
+            continue
         if member.issym():
             links.append((target, member.linkname))
             continue

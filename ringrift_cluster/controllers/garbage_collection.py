@@ -6,17 +6,18 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from ringrift_cluster.controllers.training.state import retained_states
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.models import registry as model_registry
-from statemachine.schema.artifacts import HEURISTIC, RECORDS
+from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import Training
 from statemachine.state import State
-from statemachine.work import availability, checkpoints
+from statemachine.work import availability, chains, checkpoints
 from statemachine.work.project_versions import PROJECT
 from statemachine.work.window import totals_with_shared_games, trainable_game_files
 
@@ -25,7 +26,7 @@ MAX_EXPIRED = 50
 #: Earlier releases kept exports and by-products, so these expire only after the cluster reaches this feature level.
 OUTPUTS_LEVEL = 4
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
-KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC})
+KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING_STATE})
 
 #: Matches the names of the jobs that controllers create. An artifact keeps its job's name after the job is deleted.
 _PIPELINE_JOB_PATTERN = (
@@ -66,6 +67,7 @@ def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:
     for game in state.configs():
         if state.index.root_config(game) == game:
             yield from _expired_games_and_models(state, game)
+    yield from _expired_states(state)
     since = state.now_ms - state.retention.work_ms
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
@@ -148,8 +150,25 @@ def _expired_models(state: State, key: str) -> Iterator[Expiry]:
         yield from ((digest, reason) for digest in digests if digest in state.artifacts)
 
 
+def _expired_states(state: State) -> Iterator[Expiry]:
+    """Yield the training states that newer ones have superseded.
+
+    A state that belongs to no model yet may still get one from a stage after training, as long as its job exists.
+    """
+    keys = [key for kind, key in state.index.artifacts if kind == TRAINING_STATE]
+    if not keys or state.cluster.feature_level < OUTPUTS_LEVEL:
+        return
+    retained = retained_states(state)
+    for key in keys:
+        owned = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
+        for _, digest in state.index.artifacts[TRAINING_STATE, key]:
+            job = state.artifacts[digest].job
+            if job and digest not in retained and (digest in owned or job not in state.jobs):
+                yield digest, "newer training state has superseded this one"
+
+
 def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
-    """Yield the expired outputs of preprocessing stages, such as exports, and by-products of other pipeline jobs."""
+    """Yield the expired outputs that one stage passes to the next, and by-products of other pipeline jobs."""
     artifacts, jobs = state.artifacts, state.jobs
     match_job = re.compile(_PIPELINE_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     model_jobs = {artifacts[digest].job for _, digest in state.index.artifacts.get(("model", key), ())}
@@ -165,12 +184,15 @@ def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Exp
             continue
         if checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
             continue
-        if (step := match["step"]) is None:
+        step = match["step"]
+        work = state.work.get(job.rpartition(".")[0])
+        if step is None and (work is None or not chains.is_continued(state, work)):
             if job not in jobs and job not in model_jobs:
                 yield digest, "the work item that produced this by-product has been deleted"
             continue
         # Recent outputs are kept for `work retry`, `models keep` and `models reproduce`, as long as their work items
         # exist, because these commands need both.
-        is_newest = newest_jobs.setdefault(step, job) == job
-        if job not in jobs or not (is_newest or job[: match.start("step") - 1] in training_items):
+        is_newest = newest_jobs.setdefault(step or "training", job) == job
+        training = job[: match.start("step") - 1] if step else job.rpartition(".")[0]
+        if job not in jobs or not (is_newest or training in training_items):
             yield digest, "no training job needs this intermediate output any more"

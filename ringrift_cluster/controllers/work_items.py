@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 
 from msgspec import structs
@@ -133,11 +133,11 @@ def build_stage_item(
     inputs: tuple[Input, ...] = (),
     unique: str = "",
     gauntlet: str = "",
-    data_of: str = "",
+    takes: Sequence[Take] = (),
 ) -> AddWork:
     """Build a work item for a pipeline stage. `params` override the stage's parameters.
 
-    If `data_of` is set, the item waits for that work item and receives its first output file as the input `data`.
+    The item waits for the work items in `takes`, and receives their outputs as inputs.
     """
     item = AddWork(
         work=name,
@@ -153,7 +153,7 @@ def build_stage_item(
         unique=unique,
         gauntlet=gauntlet,
     )
-    return with_upstream_inputs(item, Take("data", data_of)) if data_of else item
+    return with_upstream_inputs(item, *takes) if takes else item
 
 
 def with_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:

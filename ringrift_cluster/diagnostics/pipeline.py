@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringrift_cluster.controllers.experiments.branches import settings_conflict
 from ringrift_cluster.controllers.training.promotion import open_gating_matches, untested_candidates
+from ringrift_cluster.controllers.training.train import unfinished_training
 from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_items import again_at_ms, numbered_items
 from ringrift_cluster.diagnostics import bad_games
@@ -15,6 +16,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
+from statemachine.work import chains
 from statemachine.work.window import totals_with_shared_games
 
 
@@ -55,8 +57,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
                 f"{hint_command}"
             )
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
-    if training := state.index.unique.get(f"training/{key}", ""):
-        return f"completed for {training}"
+    if training := unfinished_training(state, key):
+        return f"completed for {chains.training_item(state, training).work}"
+    if any(step.name == name for step in config.after_training) and (retry := _retry_message(state, key, name)):
+        return retry
     if new_games < config.training.games_between:
         needed = config.training.games_between - new_games
         return f"waiting for {needed} more game{'s' * (needed != 1)}"

@@ -12,6 +12,7 @@ from functools import lru_cache
 from itertools import islice, pairwise
 
 from statemachine.evaluation.elo import target_reached_reason
+from statemachine.models.regressions import review_ungated_champions
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -53,12 +54,30 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
             "train for fewer steps, or lower `learning_rate`"
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
+    yield from _regression_alarms(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
         text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
         other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
         yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
+
+
+def _regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
+    """Report configs without a gate whose champions have become weaker."""
+    reviews = ((key, review_ungated_champions(state, key, state.configs()[key])[1]) for key in keys)
+    regressed = [(key, regression) for key, regression in reviews if regression is not None]
+    if regressed:
+        key, (model, reference, won, drawn, lost) = regressed[0]
+        text = (
+            f"{_format_config_count(len(regressed), 'has', 'have')} a champion that regressed; in {key}, "
+            f"g{model.generation} won {won}, drew {drawn} and lost {lost} games against g{reference.generation}"
+        )
+        advice = (
+            f"; the alert clears when a later champion is as strong as g{reference.generation}. To restore that model, "
+            f"run `ringrift-node models rollback {key} g{reference.generation} --reason regression`"
+        )
+        yield Alarm.of("regression", len(regressed), text, advice, work_type="training")
 
 
 def _format_config_count(count: int, singular: str, plural: str) -> str:

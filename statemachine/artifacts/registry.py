@@ -23,18 +23,18 @@ from statemachine.errors import Code, Refused
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
 from statemachine.query_results import File, Manifest, Share
-from statemachine.schema.artifacts import RECORDS, STORE, Artifact
+from statemachine.schema.artifacts import RECORDS, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.types import Output
-from statemachine.work import checkpoints, project_versions
+from statemachine.work import chains, checkpoints, project_versions
 
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     """Register an output of a completed job, with the job's node as its holder."""
-    model, kind = work.spec.model, _artifact_kind(txn, output, work)
+    model, kind = chains.training_item(txn.state, work).spec.model, _artifact_kind(txn, output, work)
     existing = txn.artifacts.get(output.digest)
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
@@ -60,17 +60,33 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
                 version=version or UNSET,
             ),
         )
-    if output.kind == "model" and (not work.reproduces or work.reproduces.candidate):
-        spec = work.spec
-        initial = spec.work_type == "initial"
-        model_registry.register_candidate(
-            txn, output.digest, spec.config, work=spec.work, initial=initial, parent=model
-        )
-        lineage.record_lineage(txn, output.digest, work, job)
+    if kind == "model" and (not work.reproduces or work.reproduces.candidate):
+        _register_model(txn, output.digest, work, job)
+
+
+def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:
+    """Register a job's model as a candidate, with the lineage and the state of the job that trained it."""
+    training = chains.training_item(txn.state, work)
+    training_job = job if training is work else txn.jobs.get(training.job)
+    if training_job is None:  # Only a user's item can name a training item that has no job.
+        training, training_job = work, job
+    spec = training.spec
+    model_registry.register_candidate(
+        txn, digest, work.spec.config, work=spec.work, initial=spec.work_type == "initial", parent=spec.model
+    )
+    lineage.record_lineage(txn, digest, training, training_job)
+    states = [output.digest for output in training_job.outputs if output.kind == TRAINING_STATE]
+    if states and txn.cluster.feature_level >= chains.LEVEL and txn.models.require(digest).config == spec.config:
+        txn.models.change(digest, state=states[0])
 
 
 def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
-    """Return the kind under which an output is stored. Evaluation games are records, which are never trained on."""
+    """Return the kind under which an output is stored.
+
+    Evaluation games are records, which are never trained on. A model that a later stage converts is not a candidate.
+    """
+    if output.kind == "model" and chains.is_continued(txn.state, work):
+        return "weights"
     if txn.cluster.feature_level >= 4 and output.kind == "games" and work.spec.work_type == "evaluation":
         return RECORDS
     return output.kind

@@ -10,7 +10,7 @@ from itertools import islice
 from msgspec import Struct
 
 from statemachine.artifacts import last_copies
-from statemachine.schema.artifacts import STORE, Artifact
+from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE, nodes_with_store, object_store_proxies, reachable_holders
@@ -79,9 +79,10 @@ def object_stores_holding(row: Artifact) -> list[str]:
 
 
 def required_copies(state: State, kind: str) -> int:
-    """Return how many storage nodes should hold a file of this kind. Code versions are treated like models."""
+    """Return how many storage nodes should hold a file of this kind. Code and training state count as models."""
     rules = state.artifact_rules
-    like_model = kind == PROJECT and kind not in rules.copies and state.cluster.feature_level >= 3
+    level = {PROJECT: 3, TRAINING_STATE: 4}.get(kind)
+    like_model = level is not None and kind not in rules.copies and state.cluster.feature_level >= level
     return rules.wanted("model" if like_model else kind)
 
 

@@ -83,6 +83,8 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     )
     if not spec.anew:
         initial_totals = replace(initial_totals, generations=totals.generations)
+    if txn.cluster.feature_level >= 4 and (positions := totals.positions + (totals.positions_before or 0)):
+        initial_totals = replace(initial_totals, positions_before=positions)
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)

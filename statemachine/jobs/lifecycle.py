@@ -41,7 +41,7 @@ from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
 from statemachine.tallies import total_games
 from statemachine.types import JobProgress, Output
-from statemachine.work import checkpoints
+from statemachine.work import chains, checkpoints
 from statemachine.work.project_versions import describe_build
 from statemachine.work.queue import pass_outputs_to_dependents
 
@@ -267,7 +267,8 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     spec = work.spec
     if spec.work_type == "selfplay" and not cmd.counts.get("games"):
         raise Refused(Code.INVALID, f"selfplay work item {work.work!r} reported no games; report a failure instead")
-    if spec.work_type in ("training", "initial") and not any(o.kind == "model" for o in cmd.outputs):
+    needs_model = spec.work_type in ("training", "initial") or chains.training_item(txn.state, work) is not work
+    if needs_model and not chains.is_continued(txn.state, work) and not any(o.kind == "model" for o in cmd.outputs):
         raise Refused(Code.INVALID, f"{spec.work_type} work item {work.work!r} reported no model")
     # From feature level 3 on, a player may play against itself, which produces no match result.
     rated = "participant_a" in spec.params or txn.cluster.feature_level < 3

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec import UNSET
+
 from statemachine.accounting import costs, speeds
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation, Model, Source, Window
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
-from statemachine.work import project_versions
+from statemachine.work import chains, project_versions
 
 LEVEL = 3
 #: Maximum number of source models, and of code versions, listed for a training window.
@@ -42,11 +44,18 @@ def model_lineage(state: State, digest: str) -> Derivation | None:
 
 def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
     """Return the work item and job that produced a model, or None if they were deleted or the model was imported."""
+    return next(iter(find_producers(state, model)), None)
+
+
+def find_producers(state: State, model: Model) -> list[tuple[Work, Job]]:
+    """Return a model's training item and the stages after it, with their jobs. Return [] if any has been deleted."""
     work = state.work.get(model.work)
-    job = state.jobs.get(work.job) if work is not None else None
-    # The work item ID may have been reused, so verify that the job produced this model.
-    is_producer = work is not None and job is not None and any(output.digest == model.digest for output in job.outputs)
-    return (work, job) if is_producer else None  # type: ignore[return-value]
+    chain = chains.with_later_stages(state, work) if work is not None else []
+    producers = [(item, job) for item in chain if (job := state.jobs.get(item.job)) is not None]
+    if not producers or len(producers) < len(chain):
+        return []
+    # The work item ID may have been reused, so verify that the last job produced this model.
+    return producers if any(output.digest == model.digest for output in producers[-1][1].outputs) else []
 
 
 def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
@@ -55,6 +64,8 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
     params = {**(template.defaults if template is not None else {}), **speeds.job_params(work, job)}
     version = project_versions.job_code_version(state, job)
     steps, games = _trace_inputs(state, work)
+    steps += chains.with_later_stages(state, work)[1:]
+    states = [i.digest for i in work.spec.inputs if (row := state.artifacts.get(i.digest)) and _is_state(state, row)]
     jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
     return Derivation(
         digest=digest,
@@ -66,7 +77,12 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
         device=speeds.job_device(state, job.peer, job.gpus, job.claim),
         cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs if step_job is not None),
         window=_summarize_window(state, games) if games else None,
+        state=states[0] if states else UNSET,
     )
+
+
+def _is_state(state: State, file: Artifact) -> bool:
+    return file.kind == TRAINING_STATE and state.cluster.feature_level >= chains.LEVEL
 
 
 def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
@@ -77,7 +93,8 @@ def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]
             if file.kind == "games":
                 games[file.digest] = file
                 continue
-            producer = state.jobs.get(file.job) if file.kind != "model" and len(steps) < MAX_STEPS else None
+            is_inherited = file.kind == "model" or _is_state(state, file)
+            producer = state.jobs.get(file.job) if not is_inherited and len(steps) < MAX_STEPS else None
             if producer is not None and (upstream_item := state.work[producer.work]) not in steps:
                 steps.append(upstream_item)
     return steps, list(games.values())

@@ -30,6 +30,8 @@ def participant_model_digest(participant: str) -> str:
 
 #: The kinds of evidence that can justify a promotion.
 EVIDENCE_KINDS = ("gauntlet", "initial", "operator")
+#: The kind of evidence for a config that promotes every model. It exists from feature level 4 on.
+UNGATED = "ungated"
 
 
 def register_candidate(
@@ -142,6 +144,11 @@ def _promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[s
 
 def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
     evidence = cmd.evidence
+    if evidence.kind == UNGATED and txn.cluster.feature_level >= 4:
+        config = txn.state.config(cmd.config)
+        if config is None or config.gate.promote != "always":
+            raise Refused(Code.EVIDENCE, f"{cmd.config} requires a gauntlet, because its gate.promote is not `always`")
+        return
     if evidence.kind not in EVIDENCE_KINDS:
         raise Refused(
             Code.INVALID, f"invalid evidence kind {evidence.kind!r}; expected one of {', '.join(EVIDENCE_KINDS)}"

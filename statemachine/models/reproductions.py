@@ -9,21 +9,24 @@ from __future__ import annotations
 
 from collections import Counter
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from statemachine.commands.models import KeepModel, ReproduceModel
+from statemachine.commands.work import AddWork, AddWork2
 from statemachine.errors import Code, Refused
-from statemachine.models.lineage import find_producer
+from statemachine.models.lineage import find_producer, find_producers
 from statemachine.schema.models import Model
-from statemachine.schema.work import Reproduces
+from statemachine.schema.work import Reproduces, Work
 from statemachine.state import State, Txn
-from statemachine.work import project_versions
+from statemachine.work import chains, project_versions
 from statemachine.work import queue as work_queue
 from statemachine.work.window import all_item_inputs
 
 WORK_TYPE = "reproduction"
 #: Maximum number of file names listed in an error message.
 MAX_LISTED_FILES = 3
+#: Leaves room in a work item ID for the number of a stage.
+MAX_STEM_CHARS = 89
 
 
 def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
@@ -37,8 +40,7 @@ def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
     if cmd.keep and cmd.model not in txn.artifacts.rows:
         raise Refused(Code.CONFLICT, f"cannot keep model {cmd.model[:12]}: its file has already been deleted")
     txn.models.change(cmd.model, kept=cmd.keep)
-    if (producer := find_producer(txn.state, model)) is not None:
-        item, job = producer
+    for item, job in find_producers(txn.state, model):
         # One work item may have produced several models.
         retained = Counter(item.kept or ())
         needed = Counter((cmd.model, job.version) if job.version else (cmd.model,))
@@ -70,19 +72,27 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     model = txn.models.require(cmd.model)
     if reason := reproduction_obstacle(txn.state, model):
         raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be reproduced: {reason}")
-    producer = find_producer(txn.state, model)
-    assert producer is not None
-    spec, job = producer[0].spec, producer[1]
-    new_spec = replace(
-        spec,
-        work=cmd.work,
-        work_type=WORK_TYPE,
-        params={"seed": str(cmd.seed), **spec.params},
-        depends_on=(),
-        timeout_ms=job.timeout_ms,
-        unique="",
-    )
-    response = work_queue.add(txn, new_spec, window=producer[0].window)
-    if "repeat" not in response:
-        txn.work.change(cmd.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
+    producers = find_producers(txn.state, model)
+    # The last stage has the requested ID, because it produces the model.
+    names = [*(f"{cmd.work[:MAX_STEM_CHARS]}-stage{number}" for number in range(1, len(producers))), cmd.work]
+    response: dict[str, object] = {}
+    for number, (item, job) in enumerate(producers):
+        params = {"seed": str(cmd.seed), **item.spec.params}
+        if number + 1 < len(names):
+            params[chains.NEXT_ITEM] = names[number + 1]
+        spec = replace(item.spec, work=names[number], work_type=WORK_TYPE, params=params, depends_on=(), unique="")
+        spec = replace(spec, timeout_ms=job.timeout_ms)
+        if number == 0:
+            response = work_queue.add(txn, spec, window=item.window)
+        else:
+            response = work_queue.add_chained_item(txn, _later_stage(spec, item, names[0], names[number - 1]))
+        if "repeat" not in response:
+            txn.work.change(spec.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
     return response
+
+
+def _later_stage(spec: AddWork, original: Work, training: str, previous: str) -> AddWork2:
+    """Return the item of a stage after training, which reads the outputs of the reproduction's previous stage."""
+    takes = tuple(replace(take, work=previous) for take in original.takes or ())
+    params = {**spec.params, chains.TRAINING_ITEM: training}
+    return AddWork2(**asdict(replace(spec, params=params, inputs=(), depends_on=(previous,))), takes=takes)

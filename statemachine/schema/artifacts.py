@@ -14,6 +14,9 @@ HEURISTIC = "heuristic"
 #: The artifact kind of game records, such as PGN or SGF files. They are viewed and downloaded, but never trained on.
 RECORDS = "records"
 
+#: The artifact kind of the directory that a training job leaves for the next one.
+TRAINING_STATE = "training-state"
+
 #: The prefix of holder names that denote object stores. Nodes that have the store's name as a label can access it.
 STORE = "store:"
 

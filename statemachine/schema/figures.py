@@ -36,6 +36,8 @@ class Totals(Struct, frozen=True, gc=False):
     games_before: Annotated[int | UnsetType, SinceLevel(3)] = UNSET
     #: The champion's rating at the leader's last fit. Recorded only for configs that have a `target_elo`.
     champion_elo: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    #: For a branch, the number of positions that its parent had when the branch started.
+    positions_before: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
 
     @property
     def untrained_game_count(self) -> int:

@@ -49,6 +49,8 @@ class Model(Struct, frozen=True, gc=False):
     kept: Annotated[bool | UnsetType, SinceLevel(3)] = UNSET
     #: The config's spending when this model became champion.
     spent: Annotated[Spent | UnsetType, SinceLevel(3)] = UNSET
+    #: The digest of the training state that the model's training job left.
+    state: Annotated[str | UnsetType, SinceLevel(4)] = UNSET
 
 
 class Source(Struct, frozen=True, gc=False):
@@ -99,6 +101,8 @@ class Derivation(Struct, frozen=True, gc=False):
     node: str
     #: The name of the GPU used for training, or `cpu`.
     device: str
-    #: The cost of all attempts, including the preprocessing stages.
+    #: The cost of all attempts, including the stages before and after training.
     cost: Cost
     window: Window | None = None
+    #: The digest of the training state from which the training job started.
+    state: Annotated[str | UnsetType, SinceLevel(4)] = UNSET

@@ -95,6 +95,7 @@ def _with_config_param(config: GameConfig, key: str) -> GameConfig:
         selfplay=replace(config.selfplay, stage=with_param(config.selfplay.stage)),
         steps=tuple(replace(step, stage=with_param(step.stage)) for step in config.steps),
         training=replace(config.training, stage=with_param(config.training.stage)),
+        after_training=tuple(replace(step, stage=with_param(step.stage)) for step in config.after_training),
         gate=replace(config.gate, stage=with_param(config.gate.stage)),
         show=config.show and with_param(config.show),
         play=config.play and with_param(config.play),

@@ -149,7 +149,7 @@ def describe_field_conflict(value: Struct) -> str:
     if isinstance(value, GameConfig):
         if 0 < value.selfplay.ahead_games < value.training.games_between:
             return "selfplay.ahead_games must not be below training.games_between, or training would never start"
-        names = [step.name for step in value.steps]
+        names = [step.name for step in (*value.steps, *value.after_training)]
         if reserved := {"selfplay", "training", "initial", "evaluation"}.intersection(names):
             return f"the step name {min(reserved)} is reserved for a built-in stage; choose another name"
         if len(set(names)) < len(names):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -47,7 +47,7 @@ class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True):
-    """A preprocessing stage, such as an export, that transforms games before a training job reads them."""
+    """An additional stage before or after training, such as a shuffle of the games or an export of the model."""
 
     #: The work type of the stage's items.
     name: NamePart
@@ -104,6 +104,9 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     rating_games: Annotated[Count, SinceLevel(2)] = 600
     #: Number of evaluations per 1,000 that are repeated on another node to compare the results.
     audit_permille: Annotated[int, Meta(ge=0, le=1000), SinceLevel(2)] = 10
+    #: `test` promotes a candidate that wins its gating match. `always` promotes every candidate that can play, without
+    #: a gating match; a regression then raises an alert instead of causing a rollback.
+    promote: Annotated[Literal["test", "always"], SinceLevel(4)] = "test"
 
 
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
@@ -124,7 +127,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     #: The config's share of self-play, relative to the weights of the other configs.
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
     #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
-    #: and the training job, reads the `data` file produced by the previous stage.
+    #: and the training job, reads the outputs of the previous stage.
     steps: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(2)] = ()
     #: A temporary increase of the weight, set by an operator.
     boost: Annotated[int, Meta(ge=0, le=6), SinceLevel(2)] = 0
@@ -134,6 +137,9 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     show: Annotated[Stage | None, SinceLevel(3)] = None
     #: The stage that lets users play against a model. Default: the built-in program, for the built-in games.
     play: Annotated[Stage | None, SinceLevel(3)] = None
+    #: Stages that follow training, in order. Each reads the outputs of the previous stage, and the last one produces
+    #: the model.
+    after_training: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(4)] = ()
 
     @property
     def stages(self) -> dict[str, Stage]:
@@ -143,5 +149,6 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
             "selfplay": self.selfplay.stage,
             **{step.name: step.stage for step in self.steps},
             "training": self.training.stage,
+            **{step.name: step.stage for step in self.after_training},
             "evaluation": self.gate.stage,
         }

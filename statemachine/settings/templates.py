@@ -19,6 +19,8 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     #: The pattern of the files, relative to the job's output directory.
     glob: Annotated[str, Meta(min_length=1, max_length=256)]
     #: The kind of the artifacts, such as `games` or `model`.
+    #: What the files are: `model`, `games` (training data), `records` (games that are only viewed, such as PGN or SGF
+    #: files), or any other name, under which the next stage can read them.
     kind: Id
     #: How to count: lines, rows:TABLE or rows:TABLE:COLUMN=VALUE (SQLite), npz:ARRAY (length of the first axis), or
     #: json:KEY (a number at any depth). If empty, nothing is counted.
@@ -34,6 +36,9 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     #: The location of a game's moves, used to count duplicate games once: a JSON Lines key, or TABLE:GAME:MOVE in
     #: SQLite.
     distinct: Annotated[Short, SinceLevel(2)] = ""
+    #: If true, `glob` matches directories instead of files. Each directory is stored as one artifact, and is unpacked
+    #: for the jobs that read it. In `ringrift.toml`, `dir = "net"` is short for `glob = "net", directory = true`.
+    directory: Annotated[bool, SinceLevel(4)] = False
 
 
 class Restart(Struct, frozen=True, forbid_unknown_fields=True):
@@ -117,3 +122,6 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     #: For an evaluation that reports only wins, losses and draws: the number of seats that participant_a has in each
     #: game. `both` means one seat in half of the games and all but one seat in the other half. Null if unknown.
     seats_a: Annotated[Annotated[int, Meta(ge=1, le=7)] | Literal["both"] | None, SinceLevel(3)] = None
+    #: If true, `{state}` is a directory that is stored when the job succeeds and given to the config's next training
+    #: job. In `ringrift.toml`, using `{state}` sets this field.
+    state: Annotated[bool, SinceLevel(4)] = False

@@ -24,7 +24,7 @@ from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import DEPENDENTS_LEVEL, State, Txn
 from statemachine.types import Input, Take, is_valid_id
-from statemachine.work import checkpoints, project_versions
+from statemachine.work import chains, checkpoints, project_versions
 from statemachine.work import window as work_window
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
 from statemachine.work.window import all_item_inputs
@@ -120,7 +120,9 @@ def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
 def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
     names = {take.name for take in cmd.takes}
-    if len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):
+    level = txn.cluster.feature_level
+    collides = any(chains.is_taken_input(take, i.name, level) for take in cmd.takes for i in cmd.inputs)
+    if collides or len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):
         raise Refused(Code.INVALID, f"work item {cmd.work!r} has two inputs with the same name")
     if undeclared := {take.work for take in cmd.takes}.difference(cmd.depends_on):
         raise Refused(
@@ -130,7 +132,9 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     spec = _to_stored_spec(cmd)
     existing = txn.work.get(cmd.work)
     if existing is not None:
-        explicit_inputs = tuple(i for i in existing.spec.inputs if i.name not in names)
+        explicit_inputs = tuple(
+            i for i in existing.spec.inputs if not any(chains.is_taken_input(take, i.name, level) for take in cmd.takes)
+        )
         if existing.takes == cmd.takes and replace(existing.spec, inputs=explicit_inputs, at_ms=0) == replace(
             spec, at_ms=0
         ):
@@ -144,20 +148,25 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
 
 def add_dependency_outputs(txn: Txn, item: Work) -> str:
     """Add the outputs of completed dependencies to an item's inputs. Return an error if one is missing, or else ""."""
-    inputs = item.spec.inputs
-    names = {i.name for i in inputs}
+    inputs, level = item.spec.inputs, txn.cluster.feature_level
     for take in item.takes or ():
         producer = txn.work.get(take.work)
-        if take.name in names or producer is None or producer.status is not _COMPLETED:
+        is_taken = any(chains.is_taken_input(take, i.name, level) for i in item.spec.inputs)
+        if is_taken or producer is None or producer.status is not _COMPLETED:
             continue
         outputs = txn.jobs.require(producer.job).outputs
-        matching = [output.digest for output in outputs if take.output in ("", output.path, output.kind)]
+        matching = chains.select_outputs(take, outputs, level)
         if not matching:
             output_paths = ", ".join(output.path for output in outputs[:10]) or "nothing"
             return stored_texts.OUTPUT_MISSING.render(
                 txn, producer=take.work, output=take.output or "file", consumer=item.work, paths=output_paths
             )
-        inputs = (*inputs, Input(take.name, matching[0]))
+        inputs = (*inputs, *(Input(name, output.digest) for name, output in matching.items()))
+    if len(inputs) > chains.MAX_INPUTS and level >= chains.LEVEL:
+        return (
+            f"work item {item.work!r} would have {len(inputs)} inputs, but the limit is {chains.MAX_INPUTS}; declare "
+            "the previous stage's files as one directory"
+        )
     if inputs is not item.spec.inputs:
         txn.work.change(item.work, spec=replace(item.spec, inputs=inputs))
     return ""

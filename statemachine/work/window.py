@@ -102,4 +102,5 @@ def totals_with_shared_games(state: State, config: str) -> Totals | None:
     new_games = games - totals.games_at_training
     if usage.is_training_dominant(state, (config, *(row.branch for row in sharing_branches))):
         new_games //= 1 + sum(row.status is BranchStatus.RUNNING for row in sharing_branches)
-    return replace(totals, games=games, games_at_training=games - new_games)
+    positions = totals.positions + sum(state.totals[row.branch].positions for row in sharing_branches)
+    return replace(totals, games=games, positions=positions, games_at_training=games - new_games)

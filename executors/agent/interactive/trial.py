@@ -22,6 +22,7 @@ from executors.process.control import ProcessIdentity
 from executors.results import collect
 from executors.results.outcome import Failure, Success, is_inside_out_dir
 from executors.results.progress import ProgressReader
+from executors.storage import directory_archive
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.types import Made, Progress, Report
@@ -85,7 +86,7 @@ class Trial:
             paths = self.folder.prepare(Assignment(job, self._work, template, resolved, 0), inputs, template, program)
             self.rendered = templates.render(template, spec, job, paths, program.environ)
             self.folder.populate(inputs, template)
-        except (TemplateError, BadInputName, ProgramNotInstalled, OSError) as error:
+        except (TemplateError, BadInputName, ProgramNotInstalled, OSError, ValueError) as error:
             raise TrialError(str(error)) from error
 
     @property
@@ -185,7 +186,7 @@ class Trial:
             path = self.folder.output(output.path) if is_inside_out_dir(output.path) else None
             if path is None:
                 return (), f"result.json lists the output {output.path!r}, which is not in out/"
-            outputs.append(Made(output.path, output.kind, path.stat().st_size, output.counts))
+            outputs.append(Made(output.path, output.kind, directory_archive.size_bytes(path), output.counts))
         return tuple(outputs), ""
 
 

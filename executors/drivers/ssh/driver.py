@@ -26,6 +26,7 @@ from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, HostClaimedBy
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
+from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, id_to_file_name
 from executors.machine import host
 from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, GpuScanResult, placeholder_gpu
@@ -278,6 +279,7 @@ class SshDriver:
                 else [],
                 tree=template.tree,
                 leave_out=list(template.leave_out),
+                state=template.state,
                 checkpoint=id_to_file_name(folder.work),
                 packed=checkpoint.name if checkpoint else "",
                 texts=await run_in_thread_pool(self._limits.disk, _read_spec_files, folder.path),
@@ -396,6 +398,21 @@ class SshDriver:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
             for path, size in sorted(manifest["files"].items()):
                 await self._files.fetch(folder, validate_output_path(path), int(size))
+        if result is None:
+            globs = [output_pattern(rule.glob) for rule in template.outputs if rule.directory]
+        has_state = template.state and not exit_record.get("signal")
+        if directory_globs := [*globs, *([STATE_DIR] if has_state else [])]:
+            await self._fetch_directories(folder, directory_globs)
+
+    async def _fetch_directories(self, folder: Path, globs: list[str]) -> None:
+        """Fetch each matching directory as an archive, which takes the directory's path in the local job directory."""
+        response = await self._connection.call(
+            "pack_directories", within_s=SLOW_REQUEST_TIMEOUT_S, name=folder.name, globs=globs
+        )
+        for path, (archive, size) in sorted(response["archives"].items()):
+            target = folder / (path if path == STATE_DIR else validate_output_path(path))
+            await self._files.fetch(folder, validate_output_path(archive), int(size))
+            await run_in_thread_pool(self._limits.disk, _move_archive, folder / archive, target)
 
     async def _fetch_final_output(self, folder: Path) -> dict[str, Any] | None:
         """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
@@ -457,6 +474,14 @@ class SshDriver:
                 "drop", within_s=SLOW_REQUEST_TIMEOUT_S, name=folder.path.name, checkpoint=checkpoint_name
             )
         )
+
+
+def _move_archive(archive: Path, target: Path) -> None:
+    """Move an archive to the path of its directory. Raises OSError."""
+    if target.is_dir():
+        raise OSError(f"the directory {target.name} is an output, so its files cannot also be outputs on an SSH host")
+    target.parent.mkdir(parents=True, exist_ok=True)
+    archive.replace(target)
 
 
 def _read_spec_files(folder: Path) -> dict[str, str]:

@@ -16,7 +16,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 
 WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
-FILE_KINDS = ("default", "model", "games", "records", "checkpoint")
+FILE_KINDS = ("default", "model", "games", "records", "training-state", "checkpoint")
 
 
 def misspelled_name_message(name: str, level: int) -> str:

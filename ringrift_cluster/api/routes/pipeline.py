@@ -26,7 +26,7 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
     """Get the status of each training pipeline stage.
 
-    For every config, the stages are listed in order: self-play, preprocessing, training and evaluation.
+    For every config, the stages are listed in order: self-play, preprocessing, training, later stages and evaluation.
     """
 
     # Cache `SchedulingExplainer` so that the scheduling pass is computed once, not once per config.
@@ -50,9 +50,7 @@ MAX_MODELS = 16
 
 def build_pipeline_status(state: State, key: str, config: GameConfig, reasons: SchedulingExplainer) -> Pipeline:
     """Return the status of a config's stages, in pipeline order."""
-    names = ["selfplay", *(step.name for step in config.steps), "training", "evaluation"]
-    if not queries.champion_digest(state, key):
-        names = ["initial", *names]
+    names = [name for name in config.stages if name != "initial" or not queries.champion_digest(state, key)]
     return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names])
 
 

@@ -29,6 +29,8 @@ def provenance_lines(value: Derivation, names: Mapping[str, str], made_ms: int) 
                 "versions",
                 format_version_count(len(versions)) + _format_game_sources(versions, {**labels, "": "unknown version"}),
             )
+    if value.state:
+        yield "state", f"continued from {shorten_digest(value.state)}"
     yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost)}"
 
 

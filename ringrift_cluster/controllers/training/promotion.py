@@ -3,6 +3,8 @@
 A gating match is an SPRT on groups of games, with a minimum number of games. A match that is undecided at its maximum
 yields to candidates that have not been evaluated yet. It later resumes with all of its games, which preserves the SPRT
 error rates. A match whose evaluation jobs fail does not count against the candidate and is retried later.
+
+With `gate.promote = "always"`, every candidate that is newer than the champion is promoted without a match.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.gauntlets import regression_check_for
-from statemachine.models.registry import failed_tests_of, participant_model_digest
+from statemachine.models.registry import UNGATED, failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -116,6 +118,10 @@ def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Comm
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
         return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
+    newer = [digest for digest in validated if state.models[digest].seq > state.models[champion].seq]
+    if config.gate.promote == "always" and (usable := [digest for digest in newer if is_available(state, digest)]):
+        evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
+        return [PromoteModel(config=key, model=usable[0], previous=champion, evidence=evidence)]
     if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
         return [_build_gating_match(state, key, config, untested[0], champion)]
     undecided = _inconclusive_gating_matches(state, key) if state.cluster.feature_level >= 2 else {}

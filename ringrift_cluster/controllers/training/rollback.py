@@ -2,6 +2,7 @@
 
 The games that promoted a model overestimate its strength, so the check ignores them. Each champion is checked only
 once, and a former champion is never promoted again by a gating match, so two models cannot keep replacing each other.
+A champion that was promoted without a gating match plays the same number of games, but is never rolled back.
 """
 
 from __future__ import annotations
@@ -13,13 +14,19 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
     build_gating_match_command,
     conclude_without_verdict,
 )
-from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
-from ringrift_cluster.controllers.work_items import is_available
+from ringrift_cluster.controllers.evaluation.pairings import (
+    Pairing,
+    next_evaluations,
+    rated_player_name,
+    rating_game_priority,
+)
+from ringrift_cluster.controllers.work_items import is_available, next_item_name
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
 from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.models.registry import participant_model_digest
+from statemachine.models.regressions import review_ungated_champions
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
@@ -33,6 +40,7 @@ def check_champion_regressions(state: State) -> list[Command]:
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():
+        commands += _queue_ungated_games(state, key, config) if config.enabled else []
         champion = state.models.get(queries.champion_digest(state, key))
         watch = regression_check_for(state, champion) if champion and config.enabled else None
         if champion is None or watch is None or champion.config != key:
@@ -50,6 +58,22 @@ def check_champion_regressions(state: State) -> list[Command]:
         elif test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
             commands += _roll_back(state, champion, test, participant_model_digest(predecessor))
     return commands
+
+
+def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Command]:
+    """Queue the next games from which the regression alert of a champion without a gating match is computed."""
+    comparison, _ = review_ungated_champions(state, key, config)
+    unique = f"watch/{key}"
+    if comparison is None or comparison.is_regression or unique in state.index.unique:
+        return []
+    digests = comparison.model.digest, comparison.reference.digest
+    name = next_item_name(state, f"rating-{key}-{digests[0][:12]}-{digests[1][:12]}-watch-{comparison.games}")
+    if name is None or not all(is_available(state, digest) for digest in digests):
+        return []
+    player, opponent = (rated_player_name(digest, config) for digest in digests)
+    games = config.gate.watch_games - comparison.games
+    pairing = Pairing(key, player, opponent, games, priority=rating_game_priority(config))
+    return [replace(item, unique=unique) for item in next_evaluations(state, pairing, [name])]
 
 
 def _start_regression_check(

@@ -1,8 +1,9 @@
 """Queues a training job when enough new games have been played.
 
 Training starts from the newest model that is not weaker than the champion. Gains that are too small for a promotion
-therefore accumulate, while regressions are discarded. A config's preprocessing stages, such as an export, are queued
-with the training job, and each stage consumes the output of the previous one.
+therefore accumulate, while regressions are discarded. A training program with a state directory instead continues from
+its newest state. The stages before and after training are queued with the training job, and each stage reads the
+outputs of the previous one.
 
 The training schedule follows the published methods of AlphaZero and KataGo:
 
@@ -17,16 +18,21 @@ The training schedule follows the published methods of AlphaZero and KataGo:
 
 from __future__ import annotations
 
+from itertools import zip_longest
+
 from msgspec import structs
 
+from executors.jobs import stage_inputs, templates
 from ringrift_cluster.controllers.evaluation.pairings import head_to_head_score, rated_player_name
 from ringrift_cluster.controllers.training.promotion import untested_candidates
+from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
     build_stage_item,
     dependency_failure,
     has_lost_input,
+    is_available,
     next_item_name,
     numbered_items,
     scheduled_params_at,
@@ -40,16 +46,18 @@ from statemachine.evaluation.validations import failed_validation
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
-from statemachine.settings.game_configs import GameConfig, Training
+from statemachine.settings.game_configs import GameConfig, Stage, Training
 from statemachine.state import State
-from statemachine.types import Input
-from statemachine.work import availability
+from statemachine.types import Input, Take
+from statemachine.work import availability, chains
 from statemachine.work.window import name_window_inputs, select_training_window, totals_with_shared_games
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
 #: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
 BUCKET_CAPACITY = 4
+#: Prefix of the unique name of the last stage after training, which delays the next training job.
+AFTER_TRAINING = "after-training"
 
 
 def queue_training(state: State) -> list[Command]:
@@ -59,10 +67,9 @@ def queue_training(state: State) -> list[Command]:
         totals = totals_with_shared_games(state, key)
         if not config.enabled or totals is None:
             continue
-        current_item = state.work.get(state.index.unique.get(f"training/{key}", ""))
-        if current_item is not None:
+        if (current_item := unfinished_training(state, key)) is not None:
             if current_item.work.startswith(f"training-{key}-"):
-                commands += _cancel_if_blocked(state, current_item)
+                commands += _cancel_if_blocked(state, current_item) or _missing_items(state, config, current_item)
             continue
         if totals.untrained_game_count < config.training.games_between:
             continue
@@ -71,33 +78,91 @@ def queue_training(state: State) -> list[Command]:
     return commands
 
 
+def unfinished_training(state: State, key: str) -> Work | None:
+    """Return a config's unfinished training item or, after it, the item of the last stage that follows it."""
+    unique = state.index.unique
+    return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
+
+
+def _missing_items(state: State, config: GameConfig, training: Work) -> list[Command]:
+    """Return the items after training that a leader failed to queue before it lost its leadership."""
+    if training.spec.work_type != "training" or not chains.is_continued(state, training):
+        return []
+    if chains.NEXT_ITEM not in chains.with_later_stages(state, training)[-1].spec.params:
+        return []
+    return [item for item in _items_after_training(state, config, training.spec) if item.work not in state.work]
+
+
 def _training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
-    """Build a training work item and its preprocessing items. Return no items if the games or parent model are
-    unavailable.
-    """
+    """Build the items of a training job and its other stages, or none if the games or parent model are unavailable."""
     settings = config.training
     name = _next_training_name(state, f"training-{key}-g{totals.generations + 1}")
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if name is None or not (parent := _parent_model(state, key, config)):
         return []
+    inputs = [Input(name="init", digest=parent)]
+    template = state.template(settings.stage.template)
+    if template is not None and template.state and (continued := model_to_continue(state, key)) is not None:
+        # The state, such as an optimizer's, belongs to the weights of the same training job.
+        init = continued.digest if is_available(state, continued.digest) else parent
+        inputs = [Input(name="init", digest=init), Input(name="state", digest=continued.state or "")]
+    seen = {"games_seen": str(totals.games), "positions_seen": str(totals.positions + (totals.positions_before or 0))}
     commands: list[AddWork] = []
-    previous_step = ""
     for step in config.steps:
-        commands.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=previous_step))
-        previous_step = f"{name}-{step.name}"
+        takes = _takes_from(state, commands[-1], step.stage) if commands else []
+        params = _requested_params(state, step.stage, seen)
+        commands.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, params=params, takes=takes))
+    params = {"games_seen": seen["games_seen"], **_requested_params(state, settings.stage, seen)}
+    if config.after_training:
+        params[chains.NEXT_ITEM] = f"{name}-{config.after_training[0].name}"
     training = build_stage_item(
         name,
         "training",
         key,
         settings.stage,
-        params={"games_seen": str(totals.games), **scheduled_training_params(settings, totals)},
-        inputs=(Input(name="init", digest=parent),),
+        params=params | scheduled_training_params(settings, totals),
+        inputs=tuple(inputs),
         unique=f"training/{key}",
-        data_of=previous_step,
+        takes=_takes_from(state, commands[-1], settings.stage) if commands else [],
     )
-    first, *later = (*commands, training)
+    commands += [training, *_items_after_training(state, config, training)]
+    first, *later = commands
     reader = _attach_training_window(state, first, window_size_in_games(settings, totals.champion_game_count))
     return [reader, *later] if reader is not None else []
+
+
+def _items_after_training(state: State, config: GameConfig, training: AddWork) -> list[AddWork]:
+    """Build the work items of the stages that turn a training item's outputs into the model."""
+    names = [f"{training.work}-{step.name}" for step in config.after_training]
+    items = [training]
+    for step, name, next_name in zip_longest(config.after_training, names, names[1:]):
+        items.append(
+            build_stage_item(
+                name,
+                step.name,
+                training.config,
+                step.stage,
+                params={chains.TRAINING_ITEM: training.work, **({chains.NEXT_ITEM: next_name} if next_name else {})},
+                unique="" if next_name else f"{AFTER_TRAINING}/{training.config}",
+                takes=_takes_from(state, items[-1], step.stage),
+            )
+        )
+    return items[1:]
+
+
+def _takes_from(state: State, previous: AddWork, stage: Stage) -> list[Take]:
+    """Return the outputs of the previous item that a stage reads. Below feature level 4, that is the first one."""
+    template, producer = state.template(stage.template), state.template(previous.template)
+    if template is None or producer is None or state.cluster.feature_level < chains.LEVEL:
+        return [Take(stage_inputs.DATA, previous.work)]
+    return stage_inputs.upstream_takes(template, stage.params, previous.work, producer)
+
+
+def _requested_params(state: State, stage: Stage, offered: dict[str, str]) -> dict[str, str]:
+    """Return the offered parameters that a stage's command uses and that the stage does not set itself."""
+    template = state.template(stage.template)
+    used = templates.used_parameter_names(template) - {*stage.params} if template is not None else set()
+    return {name: value for name, value in offered.items() if name in used}
 
 
 def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork | None:

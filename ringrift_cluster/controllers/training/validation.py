@@ -105,7 +105,11 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
             head_to_head_score(state, key, rated_player_name(champion, config), baseline) if champion else (0, 0)
         )
         # Reject only if the champion clearly beats the baseline, because early models are no better than random play.
-        if half_points < games and 2 * champion_half_points >= 3 * champion_games > 0:
+        if (
+            config.gate.promote != "always"
+            and half_points < games
+            and 2 * champion_half_points >= 3 * champion_games > 0
+        ):
             text = (
                 f"the model scored {half_points / 2:g}/{games} against {baseline}; "
                 f"the champion scored {champion_half_points / 2:g}/{champion_games}"

@@ -3,21 +3,30 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
+from typing import IO, cast
+
+from msgspec import structs
 
 from executors.agent.artifacts.durable_copies import stage_outputs
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.game_records import duplicates, importer
+from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
 from executors.results import collect as job_results
-from executors.results.outcome import MAX_METRICS, Failure, Success
+from executors.results.outcome import MAX_METRICS, Failure, ResultOutput, Success
+from executors.storage import directory_archive
+from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobStore
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob
 from statemachine.replica import ReplicaError
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
@@ -78,8 +87,10 @@ async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
             other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
+        template = runner.assignment.template
+        has_state = template is not None and template.state
         report = await context.run_in_disk_pool(
-            _store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms
+            _store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms, has_state
         )
         if isinstance(report, Failure):
             end.failed(report)
@@ -96,15 +107,23 @@ async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
             await runner.orders.await_interruptible_step(stage_outputs(context, runner.job.job, digests))
 
 
-def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore, at_ms: int) -> CompleteJob | Failure:
+def _store_outputs(
+    success: Success, job: Job, folder: JobDir, blobs: BlobStore, at_ms: int, has_state: bool = False
+) -> CompleteJob | Failure:
     """Move the outputs into the artifact store and return the command that reports them. Blocks while hashing."""
+    files = [(output, folder.output(output.path)) for output in success.outputs]
+    state = folder.path / STATE_DIR
+    # A stopped program may have left its state half written. The state of an SSH host arrives as an archive.
+    if has_state and not success.stopped and job_results.is_directory_output(state):
+        files.append((ResultOutput("state", TRAINING_STATE), state))
     outputs = []
-    for output in success.outputs:
-        path = folder.output(output.path)
+    for output, path in files:
         if path is None:
             return Failure("no_output", f"result.json lists the output {output.path!r}, which is not in out/")
         try:
-            digest, size = blobs.adopt(path)
+            digest, size = _store_directory(path, blobs) if path.is_dir() else blobs.adopt(path)
+        except TreeArchiveError as error:
+            return Failure("no_output", f"cannot store the directory {output.path!r}: {error}", success.exit_code)
         except OSError as error:
             return Failure("infrastructure", f"cannot store the output {output.path!r}: {error}")
         outputs.append(Output(output.path, digest, size, output.kind, output.counts))
@@ -114,7 +133,7 @@ def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore,
         counts=success.counts,
         metrics=success.metrics,
         # Each file needs a game count, because a training job reads the newest files until it has enough games.
-        outputs=importer.distribute_game_count(success.counts.get("games", 0), outputs),
+        outputs=_with_game_counts(success.counts.get("games", 0), outputs),
         match=success.match,
         stopped=success.stopped,
         exit_code=success.exit_code,
@@ -123,3 +142,23 @@ def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore,
     if problem := command_problem(encode_command(command)):
         return Failure("no_output", f"cannot report the job's result: {problem}", success.exit_code)
     return command
+
+
+def _store_directory(directory: Path, blobs: BlobStore) -> tuple[str, int]:
+    """Pack a directory into the artifact store, and return the digest and size of the archive."""
+    writer = blobs.writer()
+    try:
+        directory_archive.pack(directory, cast("IO[bytes]", writer))
+        return writer.commit(), writer.size_bytes
+    finally:
+        writer.abandon()  # This has no effect after a successful commit.
+
+
+def _with_game_counts(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
+    """Divide a job's games among its games files that have no count, and likewise among its records."""
+    as_games = [structs.replace(output, kind="games") for output in outputs if output.kind == RECORDS]
+    record_counts = {output.path: output.counts for output in importer.distribute_game_count(games, as_games)}
+    return tuple(
+        structs.replace(output, counts=record_counts[output.path]) if output.kind == RECORDS else output
+        for output in importer.distribute_game_count(games, outputs)
+    )

@@ -14,10 +14,12 @@ from typing import Any
 from executors.drivers.ssh.remote.files import HostDir, pack_checkpoint, sha256
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
+from executors.jobs.input_files import place_inputs
 from executors.process import control as process_control
 from executors.process import shim
 from executors.process.control import ProcessIdentity
-from executors.storage.file_copies import link_or_copy_input, remove_tree
+from executors.storage import directory_archive
+from executors.storage.file_copies import remove_tree
 
 #: Size limits for one `poll` response: per file, and in total.
 MAX_POLL_BYTES_PER_FILE = 64 * 1024
@@ -42,6 +44,7 @@ class JobRequestHandler:
         texts: dict[str, str],
         links: dict[str, str],
         leave_out: Sequence[str] = (),
+        state: bool = False,
     ) -> dict[str, Any]:
         """Create a job directory, write its small text files, and link its inputs."""
         folder = self._root.job(name)
@@ -58,10 +61,8 @@ class JobRequestHandler:
             commit = process_control.create_job_dir(folder, private, tree, checkpoint_dir, leave_out)
             for file, text in texts.items():
                 (folder / file).write_text(text)
-            for file, digest in links.items():
-                target = folder / "inputs" / file
-                target.parent.mkdir(parents=True, exist_ok=True)
-                link_or_copy_input(self._root.file(digest), target)
+            files = {file: self._root.file(digest) for file, digest in links.items()}
+            place_inputs(folder, files, state=state, stored=True)
         return {"commit": commit}
 
     def do_start(
@@ -175,6 +176,20 @@ class JobRequestHandler:
                 f"the job produced {len(sizes)} matching output files, but the limit is {MAX_OUTPUT_FILES}"
             )
         return {"files": sizes}
+
+    def do_pack_directories(self, name: str, globs: list[str]) -> dict[str, Any]:
+        """Pack the directories that match `globs`. Return the path and size of each archive, by directory."""
+        folder = self._root.job(name)
+        archives: dict[str, tuple[str, int]] = {}
+        job_root = folder.resolve()
+        with self._root.alone(folder.name):
+            for path in sorted({path for pattern in globs for path in folder.glob(pattern)})[:MAX_OUTPUT_FILES]:
+                if job_root in path.resolve().parents and directory_archive.has_files(path):
+                    archive = f"out/.ringrift-directory-{len(archives)}"
+                    with (folder / archive).open("wb") as file:
+                        directory_archive.pack(path, file)
+                        archives[path.relative_to(folder).as_posix()] = archive, file.tell()
+        return {"archives": archives}
 
     def do_get(self, name: str, path: str, offset: int, most: int) -> tuple[dict[str, Any], bytes]:
         with (self._root.job(name) / path).open("rb") as file:

@@ -30,7 +30,7 @@ from executors.storage.file_copies import ProgramNotInstalled
 #: The server exits after this long without a request, because a connection can drop silently.
 IDLE_TIMEOUT_S = 120
 #: Requests that may take minutes, and the number of threads that run them.
-SLOW_REQUESTS = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify", "tidy")
+SLOW_REQUESTS = ("populate", "pack", "pack_directories", "snapshot", "drop", "ask", "hash", "verify", "tidy")
 SLOW_THREADS = 4
 THREADS = 16
 #: Exceptions that are reported to the gateway node by name.

@@ -1,0 +1,66 @@
+"""Detects regressions among champions that were promoted without a gating match."""
+
+from __future__ import annotations
+
+from itertools import islice, pairwise
+from typing import NamedTuple
+
+from statemachine.models.registry import UNGATED
+from statemachine.schema.matches import pair_key
+from statemachine.schema.models import Model
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.tallies import wins_draws_losses
+
+#: Number of a config's newest models that are examined.
+MAX_MODELS = 32
+#: A champion has regressed if its losses exceed its wins by this many standard errors.
+STANDARD_ERRORS = 3
+
+
+class Comparison(NamedTuple):
+    """A champion's results against an earlier champion."""
+
+    model: Model
+    reference: Model
+    won: int
+    drawn: int
+    lost: int
+
+    @property
+    def games(self) -> int:
+        return self.won + self.drawn + self.lost
+
+    @property
+    def is_regression(self) -> bool:
+        return self.lost > self.won and (self.lost - self.won) ** 2 >= STANDARD_ERRORS**2 * (self.won + self.lost)
+
+
+def review_ungated_champions(state: State, key: str, config: GameConfig) -> tuple[Comparison | None, Comparison | None]:
+    """Return the comparison that the current champion has to play, and the regression that is still unresolved.
+
+    A champion is compared with its predecessor. After a regression, later champions are compared with the model from
+    before it, until one of them wins at least as many games as it loses.
+    """
+    champion = state.models.get(state.index.champions.get(key, ""))
+    if champion is None or champion.evidence is None or champion.evidence.kind != UNGATED:
+        return None, None
+    newest = (state.models[digest] for _, digest in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
+    promoted = sorted((model for model in newest if model.promoted_at_ms), key=lambda m: (m.promoted_at_ms, m.seq))
+    latest = regression = None
+    for previous, model in pairwise(promoted):
+        latest = _compare(state, key, config, model, regression.reference if regression else previous)
+        if latest.is_regression:
+            regression = latest
+        elif latest.games and latest.won >= latest.lost:
+            regression = None
+    return latest, regression
+
+
+def _compare(state: State, key: str, config: GameConfig, model: Model, reference: Model) -> Comparison:
+    player, opponent = (f"{row.digest}@{config.gate.harness}" for row in (model, reference))
+    standing = state.standings.get(pair_key(state.index.root_config(key), player, opponent))
+    won, drawn, lost = wins_draws_losses(standing.tally if standing is not None else ())
+    if standing is not None and standing.a != player:
+        won, lost = lost, won
+    return Comparison(model, reference, won, drawn, lost)

@@ -1,0 +1,88 @@
+"""Chains of work items, in which each item reads the outputs of the previous one.
+
+Stages after training, such as an export, continue the chain of a training item. Only the last item's model becomes a
+candidate. It is attributed to the training item, which has the metrics, the parameters and the training state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from string import ascii_letters, digits
+from typing import Protocol, TypeVar
+
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.types import Take
+
+LEVEL = 4
+#: As the `output` of a `Take`, selects all outputs. A kind may follow, as in `*weights`.
+ALL = "*"
+#: Parameters that link the items: the ID of the following item, and that of the chain's training item.
+NEXT_ITEM, TRAINING_ITEM = "pipeline.next", "pipeline.training"
+#: Limits of `AddWork.inputs` and of an input's name.
+MAX_INPUTS, MAX_NAME_CHARS = 1024, 128
+#: Maximum number of stages after training.
+MAX_STAGES = 8
+_NAME_CHARS = frozenset(ascii_letters + digits + "._-")
+
+
+class NamedOutput(Protocol):
+    @property
+    def path(self) -> str: ...
+
+    @property
+    def kind(self) -> str: ...
+
+
+T = TypeVar("T", bound=NamedOutput)
+
+
+def select_outputs(take: Take, outputs: Sequence[T], level: int = LEVEL) -> dict[str, T]:
+    """Return the outputs that a `Take` selects, by input name. Several are numbered, as in `data-0000-train.json`."""
+    passed_on = [output for output in outputs if output.kind != TRAINING_STATE or take.output == TRAINING_STATE]
+    if level < LEVEL or not take.output.startswith(ALL):
+        candidates = outputs if level < LEVEL else passed_on
+        matching = [output for output in candidates if take.output in ("", output.path, output.kind)]
+        return {take.name: matching[0]} if matching else {}
+    matching = [output for output in passed_on if take.output.removeprefix(ALL) in ("", output.kind)]
+    return {_numbered_name(take.name, number, output.path): output for number, output in enumerate(matching)}
+
+
+def _numbered_name(prefix: str, number: int, path: str) -> str:
+    """Return a valid input name that sorts by `number` and keeps the end of the file's name, with its extension."""
+    file_name = "".join(char if char in _NAME_CHARS else "_" for char in path.rpartition("/")[2])
+    start = f"{prefix[: MAX_NAME_CHARS // 2]}{number:04d}-"
+    return start + file_name[len(start) - MAX_NAME_CHARS :]
+
+
+def is_taken_input(take: Take, name: str, level: int) -> bool:
+    """Return whether an input with this name comes from the `Take`."""
+    if level < LEVEL or not take.output.startswith(ALL):
+        return name == take.name
+    prefix = take.name[: MAX_NAME_CHARS // 2]
+    number, dash, _ = name.removeprefix(prefix).partition("-")
+    return name.startswith(prefix) and len(number) == 4 and number.isdigit() and bool(dash)
+
+
+def is_continued(state: State, work: Work) -> bool:
+    """Return whether a later stage turns an item's outputs into the model."""
+    return state.cluster.feature_level >= LEVEL and NEXT_ITEM in work.spec.params
+
+
+def training_item(state: State, work: Work) -> Work:
+    """Return the training item that a stage after training follows. Any other item is returned unchanged."""
+    if state.cluster.feature_level < LEVEL:
+        return work
+    return state.work.get(work.spec.params.get(TRAINING_ITEM, ""), work)
+
+
+def with_later_stages(state: State, work: Work) -> list[Work]:
+    """Return an item and the existing items that continue it, in order."""
+    chain = [work]
+    while is_continued(state, chain[-1]) and len(chain) <= MAX_STAGES:
+        following = state.work.get(chain[-1].spec.params[NEXT_ITEM])
+        if following is None:
+            break
+        chain.append(following)
+    return chain

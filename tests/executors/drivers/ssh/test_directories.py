@@ -1,0 +1,68 @@
+"""Directories and training state make a round trip through jobs, on a node and on an SSH host."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from executors.storage import directory_archive
+from executors.storage.store import BlobStore
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import OutputRule, Template
+from statemachine.types import Input, Output
+from tests.executors.agents import node
+from tests.executors.hosts import site
+from tests.executors.memory import MemoryCluster, eventually
+from tests.support.sshd import Sshd
+
+#: Appends to the state, and writes a directory with the state and with the files of the input `net`, if there is one.
+SCRIPT = 'echo step >> "$1/steps"; mkdir -p out/net/empty; cp "$1/steps" out/net; cp inputs/net/steps out/net/before; :'
+TEMPLATE = Template(
+    ("sh", "-c", SCRIPT, "sh", "{state}"), state=True, outputs=(OutputRule("n*", "weights", directory=True),)
+)
+
+
+def use_level_4(cluster: MemoryCluster) -> None:
+    """Set the feature level directly, because the agents of these fixtures announce level 1."""
+    cluster.state.cluster = replace(cluster.state.cluster, feature_level=4)
+
+
+def as_inputs(outputs: tuple[Output, ...]) -> tuple[Input, ...]:
+    return tuple(Input(output.path, output.digest) for output in outputs)
+
+
+def check_second_job(outputs: tuple[Output, ...], blobs: BlobStore, place: Path) -> None:
+    assert [(output.path, output.kind) for output in outputs] == [("net", "weights"), ("state", TRAINING_STATE)]
+    for output in outputs:
+        directory_archive.unpack(blobs.path_for_digest(output.digest), place / output.path)
+    contents = {str(path.relative_to(place)): path.is_file() and path.read_text() for path in place.glob("*/*")}
+    assert contents == {
+        "net/before": "step\n",
+        "net/empty": False,
+        "net/steps": "step\n" * 2,
+        "state/steps": "step\n" * 2,
+    }
+
+
+async def test_on_a_node(tmp_path: Path) -> None:
+    async with node(tmp_path) as local:
+        cluster = local.cluster
+        use_level_4(cluster)
+        first = local.granted(TEMPLATE)
+        await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        cluster.add("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
+        second = cluster.place("w2", "n1")
+        await eventually(lambda: cluster.work("w2").status is WorkStatus.COMPLETED)
+        check_second_job(cluster.state.jobs[second.job].outputs, local.blobs, tmp_path / "unpacked")
+
+
+async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:
+    async with site(server, tmp_path) as remote:
+        use_level_4(remote.cluster)
+        first = remote.place("w1", TEMPLATE)
+        await remote.ended("w1")
+        second = remote.place("w2", TEMPLATE, inputs=as_inputs(remote.cluster.state.jobs[first.job].outputs))
+        await remote.ended("w2")
+        check_second_job(remote.cluster.state.jobs[second.job].outputs, remote.blobs, tmp_path / "unpacked")

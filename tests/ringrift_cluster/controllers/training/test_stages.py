@@ -1,0 +1,168 @@
+"""A pipeline like KataGo's under the real controllers: a shuffle, training with state, and an export."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import pairwise
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.garbage_collection import expired_artifacts
+from ringrift_cluster.controllers.training.state import model_to_continue
+from ringrift_cluster.controllers.training.train import queue_training
+from statemachine.alarms.current import active_alarms
+from statemachine.commands.artifacts import DropHolder, RegisterArtifact, RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, StartBranches
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.models import PromoteModel
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.jobs import Job
+from statemachine.schema.models import Model, ModelStatus
+from statemachine.settings.game_configs import Stage, Step
+from statemachine.settings.templates import OutputRule, Template
+from statemachine.types import Evidence, Output
+from tests.support.fleet import Fleet
+from tests.support.state_machine import digest_of, setting
+
+TEMPLATES = {
+    "shuffle": Template(("shuffle", "{inputs:games}", "{positions_seen}"), outputs=(OutputRule("*", "rows"),)),
+    "fit": Template(("fit", "{each:data}", "{state}"), state=True, outputs=(OutputRule("c", "weights"),)),
+    "pack": Template(("pack", "{weights}"), outputs=(OutputRule("net", "model"),)),
+}
+OUTPUT_KINDS = {"shuffle": ("rows", "rows", "rows"), "training": ("log", "weights", TRAINING_STATE), "pack": ("model",)}
+
+
+class Pipeline(Fleet):
+    """A fleet with one config, whose candidates win `score` quarters of their games against other models."""
+
+    def __init__(self, score: int, promote: str = "test") -> None:
+        super().__init__(score=lambda work: 4 if "random" in work or "validation" in work else score)
+        (self.key, config), *others = self.state.configs().items()
+        self.apply(*(setting(f"config/{key}", replace(other, enabled=False)) for key, other in others))
+        config = replace(
+            config,
+            steps=(Step("shuffle", Stage("shuffle")),),
+            training=replace(config.training, stage=Stage("fit")),
+            after_training=(Step("pack", Stage("pack")),),
+            gate=replace(config.gate, promote=promote),
+        )
+        self.apply(*(setting(f"template/{name}", template) for name, template in TEMPLATES.items()))
+        self.apply(setting(f"config/{self.key}", config))
+
+    def result(self, job: Job) -> CompleteJob:
+        if job.work_type not in OUTPUT_KINDS:
+            return super().result(job)
+        kinds = enumerate(OUTPUT_KINDS[job.work_type])
+        outputs = tuple(Output(f"{n}.bin", digest_of(f"{job.work} {n}"), 10, kind) for n, kind in kinds)
+        return CompleteJob(job.job, job.fence, outputs=outputs)
+
+    def run_until(self, condition: Callable[[], object]) -> None:
+        for _ in range(400):
+            if condition():
+                assert not self.refused
+                return
+            self.turn()
+        pytest.fail("the pipeline stalled")
+
+    def trained(self, key: str = "") -> list[Model]:
+        models = (self.state.models[digest] for _, digest in self.state.index.models.get(key or self.key, ()))
+        return [model for model in models if model.work.startswith("training-")]
+
+    def inputs(self, work: str) -> dict[str, str]:
+        return {file.name: file.digest for file in self.state.work[work].spec.inputs}
+
+    def stored_states(self) -> set[str]:
+        expired = {digest for digest, _ in expired_artifacts(self.state)}
+        return {row.digest for row in self.state.artifacts.values() if row.kind == TRAINING_STATE} - expired
+
+
+def test_training_continues_from_its_state_although_every_candidate_is_rejected() -> None:
+    fleet = Pipeline(score=0)
+    fleet.run_until(lambda: len(fleet.trained()) == 5)
+    models = fleet.trained()
+
+    assert {model.status for model in models[:-1]} == {ModelStatus.REJECTED}
+    assert "state" not in fleet.inputs(models[0].work)
+    for previous, model in pairwise(models):
+        inputs = fleet.inputs(model.work)
+        assert (inputs["state"], inputs["init"]) == (previous.state, previous.digest)
+        assert [name for name in inputs if name.startswith("data")] == [f"data-000{n}-{n}.bin" for n in range(3)]
+        assert fleet.inputs(f"{model.work}-pack") == {"weights": digest_of(f"{model.work} 1")}
+    last = models[-1].work
+    assert int(fleet.state.work[f"{last}-shuffle"].spec.params["positions_seen"]) == 20 * int(
+        fleet.state.work[last].spec.params["games_seen"]
+    )
+    assert fleet.stored_states() == {model.state for model in models[-2:]}
+    assert digest_of(f"{models[0].work} 1") not in fleet.state.artifacts
+    readers = {item.spec.work_type for item in fleet.state.work.values() if "state" in fleet.inputs(item.work)}
+    assert readers == {"training"}
+
+
+def test_training_falls_back_if_its_state_is_removed_or_lost_and_restarts_from_an_imported_champion() -> None:
+    fleet = Pipeline(score=0)
+    fleet.run_until(lambda: len(fleet.trained()) == 2)
+    first, second = fleet.trained()
+    fleet.apply(RegisterArtifact(digest_of("imported"), 1, "model", fleet.key, "node-0"))
+    assert model_to_continue(fleet.state, fleet.key) == second
+
+    assert first.state
+    assert second.state
+    fleet.apply(*(DropHolder(second.state, holder) for holder in fleet.names))
+    assert model_to_continue(fleet.state, fleet.key) == first
+    fleet.apply(RemoveArtifacts(digests=(second.state,), reason="it contains NaN"))
+    assert model_to_continue(fleet.state, fleet.key) == first
+    champion = fleet.state.index.champions[fleet.key]
+    fleet.apply(PromoteModel(fleet.key, digest_of("imported"), champion, Evidence("operator", note="stronger")))
+    assert model_to_continue(fleet.state, fleet.key) is None
+
+
+def test_a_branch_forks_the_state_of_the_champion_which_is_retained() -> None:
+    fleet = Pipeline(score=4)
+    fleet.run_until(lambda: fleet.state.totals.get(fleet.key) and fleet.state.totals[fleet.key].promotions)
+    fleet.score = lambda work: 2 if work.startswith("watch") else 4 if "random" in work or "validation" in work else 0
+    champion = fleet.state.models[fleet.state.index.champions[fleet.key]]
+    fleet.run_until(lambda: len(fleet.trained()) == 5)
+    assert champion.state in fleet.stored_states()
+
+    branch, positions = f"{fleet.key}.fork", fleet.state.totals[fleet.key].positions
+    fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
+    fleet.run_until(lambda: fleet.trained(branch))
+    work = fleet.trained(branch)[0].work
+    assert fleet.inputs(work)["state"] == champion.state
+    assert int(fleet.state.work[f"{work}-shuffle"].spec.params["positions_seen"]) >= positions
+
+
+def test_the_state_is_kept_and_no_training_starts_while_the_export_waits() -> None:
+    fleet = Pipeline(score=0)
+    fleet.run_until(lambda: fleet.state.totals.get(fleet.key) and fleet.state.totals[fleet.key].training_jobs)
+    for _ in range(40):
+        fleet.decide()
+        for job in fleet.live():
+            if job.work_type != "pack":
+                fleet.finish(job)
+    assert fleet.state.totals[fleet.key].untrained_game_count >= fleet.state.configs()[fleet.key].training.games_between
+    assert (len(fleet.stored_states()), fleet.trained(), queue_training(fleet.state)) == (1, [], [])
+
+
+def test_a_new_leader_queues_the_export_that_its_predecessor_did_not() -> None:
+    fleet = Pipeline(score=0)
+    policies, fleet.policies = (
+        fleet.policies,
+        tuple(policy for policy in fleet.policies if policy is not queue_training),
+    )
+    fleet.run_until(lambda: queue_training(fleet.state))
+    *queued, export = queue_training(fleet.state)
+    fleet.apply(*queued)
+    assert queue_training(fleet.state) == [export]
+    fleet.policies = policies
+    fleet.run_until(fleet.trained)
+
+
+@pytest.mark.parametrize(("score", "alerts"), [(0, True), (2, False)])
+def test_without_a_gate_every_model_is_promoted_and_rated_and_a_regression_alerts(score: int, alerts: bool) -> None:
+    fleet = Pipeline(score, promote="always")
+    fleet.run_until(lambda: len(fleet.trained()) == 4)
+    assert [model.status for model in fleet.trained()[:3]] == ["former", "former", "champion"]
+    assert not fleet.state.gauntlets
+    assert any(alarm.kind == "regression" for alarm in active_alarms(fleet.state)) == alerts

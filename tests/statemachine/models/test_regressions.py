@@ -1,0 +1,85 @@
+"""Promotion without a gating match, and the alert that replaces the rollback."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.alarms.current import active_alarms
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.errors import Code
+from statemachine.models.regressions import review_ungated_champions
+from statemachine.types import Evidence
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    digest_of,
+    game_config,
+    given,
+    pairs,
+    participant,
+    setting,
+    template,
+    trained,
+)
+
+
+def promotion(name: str, previous: str) -> PromoteModel:
+    return PromoteModel(CONFIG, digest_of(name), digest_of(previous), Evidence("ungated"))
+
+
+def with_candidates(level: int = 4) -> Cluster:
+    cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("a"))
+    cluster.do(PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *trained("b"), *trained("c"))
+    return cluster
+
+
+def ungated() -> Cluster:
+    cluster = with_candidates()
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always"))))
+    cluster.do(promotion("b", "a"))
+    return cluster
+
+
+def record(cluster: Cluster, model: str, opponent: str, wins: int, losses: int) -> None:
+    result = pairs(participant(model), participant(opponent), wins, losses)
+    cluster.do(RecordMatch(f"match-{cluster.index}", CONFIG, result))
+
+
+def has_alert(cluster: Cluster) -> bool:
+    return any(alarm.kind == "regression" for alarm in active_alarms(cluster.state))
+
+
+def test_only_a_config_without_a_gate_may_promote_without_a_match() -> None:
+    with_candidates(3).refuses(promotion("b", "a"), Code.INVALID, "ungated")
+    with_candidates().refuses(promotion("b", "a"), Code.EVIDENCE, "gate.promote")
+    assert ungated().state.index.champions[CONFIG] == digest_of("b")
+
+
+def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
+    cluster = ungated()
+    record(cluster, "b", "a", wins=20, losses=30)
+    assert not has_alert(cluster)
+    record(cluster, "b", "a", wins=20, losses=30)
+    record(cluster, "b", "a", wins=0, losses=5)
+    assert has_alert(cluster)
+
+    cluster.do(promotion("c", "b"))
+    comparison, _ = review_ungated_champions(cluster.state, CONFIG, cluster.state.configs()[CONFIG])
+    assert comparison is not None
+    assert (comparison.model.digest, comparison.reference.digest) == (digest_of("c"), digest_of("a"))
+    record(cluster, "c", "a", wins=4, losses=5)
+    assert has_alert(cluster)
+    record(cluster, "c", "a", wins=1, losses=0)
+    assert not has_alert(cluster)
+
+
+def test_a_rollback_clears_the_alert() -> None:
+    cluster = ungated()
+    cluster.do(promotion("c", "b"))
+    record(cluster, "b", "c", wins=10, losses=0)
+    assert has_alert(cluster)
+    cluster.after(1).do(RollbackModel(CONFIG, digest_of("b"), digest_of("c"), "regression"))
+    assert not has_alert(cluster)

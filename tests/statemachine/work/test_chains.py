@@ -1,0 +1,151 @@
+"""Chains of work items: all outputs as inputs, stages after training, and the training state of their model."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.work_items import with_upstream_inputs
+from statemachine.artifacts.replication import required_copies
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.models import KeepModel, ReproduceModel
+from statemachine.errors import Code
+from statemachine.models import lineage
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.types import Input, Output, Take, is_valid_id
+from statemachine.work.chains import MAX_INPUTS, NEXT_ITEM, TRAINING_ITEM
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    completed,
+    digest_of,
+    files,
+    game_config,
+    given,
+    item,
+    model_file,
+    node,
+    played,
+    ran,
+    template,
+)
+
+
+def output(path: str, kind: str = "dataset") -> Output:
+    return Output(path, digest_of(path), 100, kind)
+
+
+def new_cluster(level: int = 4) -> Cluster:
+    return given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
+
+
+def inputs_of(cluster: Cluster, work: str) -> dict[str, str]:
+    return {file.name: file.digest for file in cluster.state.work[work].spec.inputs}
+
+
+def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
+    paths = ["b.npz", "sub/ü a.json", f"{'x' * 200}.npz"]
+    outputs = (output("state", TRAINING_STATE), *map(output, paths), output("log", "text"))
+    takes = Take("data", "shuffle"), Take("data-", "shuffle", "*"), Take("rows-", "shuffle", "*dataset")
+    cluster, reader = new_cluster(), with_upstream_inputs(item("reader", "other"), *takes)
+    cluster.do(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+
+    inputs = inputs_of(cluster, "reader")
+    listed = [name for name in sorted(inputs) if name.startswith("data-")]
+    assert [inputs[name] for name in ("data", *listed)] == [*map(digest_of, ("b.npz", *paths, "log"))]
+    assert [name.rpartition(".")[2] for name in inputs if name.startswith("rows-")] == ["npz", "json", "npz"]
+    assert all(is_valid_id(name) and len(name) <= 128 for name in inputs)
+    assert cluster.do(reader)["repeat"]
+    assert inputs_of(cluster.restored(), "reader") == inputs
+
+
+def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -> None:
+    take = Take("data-", "shuffle", "*")
+    shuffle = ran(item("shuffle", "other"), outputs=(output("a"),))
+    cluster = new_cluster(3)
+    cluster.do(*shuffle)
+    cluster.refuses(with_upstream_inputs(item("reader", "other"), take), Code.INVALID, "shuffle")
+    cluster = new_cluster()
+    cluster.do(*shuffle)
+    colliding = item("reader", "other", inputs=(Input("data-0000-a", digest_of("a")),))
+    cluster.refuses(with_upstream_inputs(colliding, take), Code.INVALID, "reader")
+
+
+def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
+    cluster, outputs = new_cluster(), tuple(output(str(number)) for number in range(MAX_INPUTS))
+    reader = with_upstream_inputs(item("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
+    cluster.do(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+    assert cluster.restored().status("reader") == "cancelled"
+
+
+def trained_with_export(level: int = 4) -> Cluster:
+    """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
+    cluster = new_cluster(level)
+    cluster.do(*played("games"), *ran(item("earlier", "other"), outputs=(output("old state", TRAINING_STATE),)))
+    inputs = (*files("games"), Input("init", digest_of("parent")), Input("state", digest_of("old state")))
+    export = item("export", "export", params={TRAINING_ITEM: "train"})
+    cluster.do(
+        item("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
+        with_upstream_inputs(export, Take("data", "train")),
+        bound("train", "a"),
+        completed("train", counts={}, outputs=(model_file("raw"), output("new state", TRAINING_STATE))),
+        bound("export", "a"),
+    )
+    return cluster
+
+
+def exported() -> Cluster:
+    cluster = trained_with_export()
+    cluster.do(completed("export", counts={}, outputs=(model_file("net"),)))
+    return cluster
+
+
+def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training() -> None:
+    cluster = trained_with_export()
+    assert not cluster.state.models
+    cluster.refuses(completed("export", outputs=(output("other"),)), Code.INVALID, "export")
+    cluster.do(completed("export", counts={}, outputs=(model_file("net"),)))
+
+    (model,) = cluster.restored().state.models.values()
+    assert (model.work, model.parent, model.state) == ("train", digest_of("parent"), digest_of("new state"))
+    record = cluster.state.derivations[model.digest]
+    assert (record.params["steps"], record.state) == ("7", digest_of("old state"))
+    assert record.window is not None
+    assert record.window.games == 10
+
+
+def test_the_links_and_the_state_mean_nothing_below_level_4() -> None:
+    state = trained_with_export(3).state
+    assert not state.models[digest_of("raw")].state
+    assert not state.derivations[digest_of("raw")].state
+    assert required_copies(state, TRAINING_STATE) == 1
+    assert required_copies(new_cluster().state, TRAINING_STATE) == required_copies(state, "model") == 2
+
+
+def test_links_to_items_without_a_result_are_ignored() -> None:
+    cluster = new_cluster()
+    params = {TRAINING_ITEM: "waiting"}
+    cluster.do(item("waiting", "training"), *ran(item("own", "other", params=params), outputs=(model_file("m"),)))
+    assert cluster.state.models[digest_of("m")].work == "own"
+    cluster.do(*ran(item("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
+    orphan = replace(cluster.state.models[digest_of("m")], work="orphan")
+    assert lineage.find_producers(cluster.state, orphan) == []
+
+
+@pytest.mark.parametrize("candidate", [False, True])
+def test_a_reproduction_repeats_the_stages_after_training(candidate: bool) -> None:
+    cluster = exported()
+    cluster.do(KeepModel(digest_of("net"), True))
+    assert {digest_of("old state"), digest_of("raw")} <= {*cluster.state.index.kept}
+    command = ReproduceModel(digest_of("net"), "again", seed=1, candidate=candidate)
+    cluster.refuses(command, Code.CONFLICT, "init")
+    cluster.do(*ran(item("restore", "other"), outputs=(output("parent"),)), command)
+    assert cluster.do(command)["repeat"]
+
+    assert inputs_of(cluster, "again-stage1")["state"] == digest_of("old state")
+    cluster.do(bound("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
+    assert inputs_of(cluster, "again") == {"data": digest_of("raw again")}
+    cluster.do(bound("again", "a"), completed("again", outputs=(model_file("net again"),)))
+    assert {*cluster.state.models} == {digest_of("net"), *([digest_of("net again")] * candidate)}
+    assert cluster.state.totals[CONFIG].training_jobs == 1
