@@ -20,11 +20,18 @@ from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import (
     StageResult,
     TrialObserver,
-    stage_input_files,
-    stage_output,
     trial_params,
 )
+from ringrift_cluster.projects.trial_files import (
+    StageFile,
+    output_warnings,
+    paths_of,
+    reported_files,
+    stage_input_files,
+    training_chain,
+)
 from statemachine.evaluation.samples import build_sample
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.game_configs import GameConfig
 
 #: A nonexistent player name. An evaluation command that accepts it does not validate player names.
@@ -75,7 +82,9 @@ class CapabilityTrials:
         self._project = project
         self._key = key
         self._first_results = {stage.stage: stage for stage in stages}
-        self._first_outputs = {stage.stage: Path(stage.file) for stage in stages}
+        self._first_outputs = {stage.stage: stage.outputs for stage in stages}
+        self._initial_model = Path(self._first_results["initial"].file)
+        self._trained_model = Path(self._first_results[training_chain(project)[-1].name].file)
         self._place = place
         self._interrupted = interrupted
         self._observer = observer
@@ -94,15 +103,20 @@ class CapabilityTrials:
             failed=selfplay_findings.failed + match_findings.failed,
             speeds=selfplay_findings.speeds | match_findings.speeds,
             fixed_games=selfplay_findings.fixed_games,
-            notes=selfplay_findings.notes + match_findings.notes,
+            notes=(
+                *output_warnings(self._project, self._first_outputs),
+                *selfplay_findings.notes,
+                *match_findings.notes,
+            ),
         )
 
     def _try_selfplay(self) -> ProjectCapabilities:
         """Measure the speed of self-play and training, and check that self-play works with the trained model."""
-        first_result, outputs = (
-            self._first_results["selfplay"],
-            {**self._first_outputs, "initial": self._first_outputs["training"]},
-        )
+        first_result = self._first_results["selfplay"]
+        # The second round starts from the model and the state that training produced.
+        state = (file for file in self._first_outputs["training"] if file.kind == TRAINING_STATE)
+        outputs = {**self._first_outputs, "initial": (StageFile(str(self._trained_model), "model"), *state)}
+        counts = dict(first_result.counts)
         first_games = first_result.counts["games"]
 
         fixed = 0
@@ -110,10 +124,10 @@ class CapabilityTrials:
         def play(games: int) -> tuple[int, float]:
             nonlocal fixed
             stage = self._find_stage("selfplay")
-            report, out = self._run_trial(
+            report, outputs["selfplay"] = self._run_trial(
                 stage, {"games": str(games)}, stage_input_files(stage, self._project, outputs), f"{games} games"
             )
-            outputs["selfplay"] = stage_output(stage, report, out)
+            counts.update(report.counts)
             played = report.counts["games"]
             fixed = played if first_games == played < games else 0
             return played, report.seconds
@@ -128,35 +142,36 @@ class CapabilityTrials:
                 "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
                 "differs for each job, to the command and use it as the random seed"
             )
-        speeds = {"selfplay": speed, "training": self._estimate_training_speed(outputs, first_games, games)}
+        speeds = {"selfplay": speed, "training": self._estimate_training_speed(outputs, counts, first_games, games)}
         return ProjectCapabilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
 
     def _ignores_seed(self) -> bool:
         """Check whether the smallest self-play trial produces an identical file with a different seed."""
         stage = self._find_stage("selfplay")
         try:
-            report, out = self._run_trial(
+            _, files = self._run_trial(
                 stage, {}, stage_input_files(stage, self._project, self._first_outputs), "another seed"
             )
         except _TrialRunError:
             return False  # The command has already succeeded several times, so ignore this failure.
-        output_file = stage_output(stage, report, out)
-        return output_file.is_file() and filecmp.cmp(output_file, self._first_outputs["selfplay"], shallow=False)
+        first_file = self._first_results["selfplay"].file
+        return any(filecmp.cmp(path, first_file, shallow=False) for path in paths_of(files, "games")[:1])
 
-    def _estimate_training_speed(self, outputs: dict[str, Path], first_games: int, games: int) -> ProgramSpeed:
-        """Estimate the combined speed of preprocessing and training from runs with two data sizes."""
-        names = [stage.name for stage in self._project.stages]
-        chain = self._project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
+    def _estimate_training_speed(
+        self, outputs: dict[str, tuple[StageFile, ...]], counts: Mapping[str, int], first_games: int, games: int
+    ) -> ProgramSpeed:
+        """Estimate the combined speed of training and the stages around it from runs with two data sizes."""
+        chain = training_chain(self._project)
         first_run_s = sum(self._first_results[stage.name].seconds for stage in chain)
         if games == first_games or first_run_s > MAX_MEASUREMENT_S:
             return ProgramSpeed(first_run_s, 0.0)
         seconds = 0.0
         try:
             for stage in chain:
-                report, out = self._run_trial(
-                    stage, {}, stage_input_files(stage, self._project, outputs), f"{games} games"
+                inputs = stage_input_files(stage, self._project, outputs)
+                report, outputs[stage.name] = self._run_trial(
+                    stage, trial_params(stage, counts), inputs, f"{games} games"
                 )
-                outputs[stage.name] = stage_output(stage, report, out)
                 seconds += report.seconds
         except _TrialRunError:
             # The small run succeeded. If large runs fail, the pipeline reports that later.
@@ -165,12 +180,12 @@ class CapabilityTrials:
 
     def _try_evaluation(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
-        stage, initial_model = self._find_stage("evaluation"), self._first_outputs["initial"]
+        stage, initial_model = self._find_stage("evaluation"), self._initial_model
         try:
             self._run_trial(
                 stage,
                 {},
-                {"a": self._first_outputs["training"], "b": initial_model},
+                {"a": self._trained_model, "b": initial_model},
                 "trained model against initial model",
             )
         except _TrialRunError as error:
@@ -234,7 +249,7 @@ class CapabilityTrials:
     def _baseline_error(self, stage: ProjectStage, baseline: str) -> str:
         try:
             params = {"participant_b": baseline, "b": baseline}
-            self._run_trial(stage, params, {"a": self._first_outputs["initial"]}, f"a model against {baseline!r}")
+            self._run_trial(stage, params, {"a": self._initial_model}, f"a model against {baseline!r}")
         except _TrialRunError as error:
             return str(error)
         return ""
@@ -248,11 +263,11 @@ class CapabilityTrials:
 
     def _run_trial(
         self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
-    ) -> tuple[Report, Path]:
+    ) -> tuple[Report, tuple[StageFile, ...]]:
         """Run an additional trial of a stage. Raises _RunError."""
         self._runs += 1
         # Give each run a different seed, as real jobs have.
-        params = {**trial_params(stage), "seed": str(self._runs), **overrides}
+        params = {**trial_params(stage, {}), "seed": str(self._runs), **overrides}
         self._observer.tries(stage.name, description)
         try:
             program = replace(stage.program, nice=0)
@@ -264,7 +279,7 @@ class CapabilityTrials:
             raise _TrialRunError(report.error or f"the trial's outcome was {report.verdict}")
         if stage.name == "evaluation" and report.match is None:
             raise _TrialRunError("the command did not report a match result")
-        return report, trial.folder.out
+        return report, reported_files(stage, report, trial.folder.path)
 
 
 def adapt_project_pipeline(
@@ -285,6 +300,7 @@ def adapt_project_pipeline(
             for group, fields in sizes.items()
         }
     loop = {group: {**sizes.get(group, {}), **project.loop.get(group, {})} for group in {**sizes, **project.loop}}
+    _yield_to_project(loop, project.loop)
     loop["gate"] |= (
         {"baselines": abilities.baselines} if abilities.baselines else {"baselines": (), "baseline_games": 0}
     )
@@ -295,6 +311,26 @@ def adapt_project_pipeline(
             for stage in stages
         )
     return replace(project, loop=loop, stages=stages)
+
+
+def _yield_to_project(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
+    """Change the chosen sizes in `loop` that would disable or contradict those `given` in `ringrift.toml`."""
+    selfplay, training, gate = (loop[group] for group in ("selfplay", "training", "gate"))
+    given_selfplay, given_training, given_gate = (given.get(group, {}) for group in ("selfplay", "training", "gate"))
+    if given_selfplay.keys() & {"games_per_job", "stock"} and "job_ms" not in given_selfplay:
+        selfplay["job_ms"] = 0  # Jobs that are sized by duration ignore both settings.
+    if 0 < selfplay["ahead_games"] < training["games_between"]:
+        if "ahead_games" not in given_selfplay:
+            selfplay["ahead_games"] = 2 * training["games_between"]
+        elif "games_between" not in given_training:
+            training["games_between"] = selfplay["ahead_games"]
+    if "games_between" in given_training and "window_games" not in given_training:
+        training["window_games"] = max(training["window_games"], training["games_between"])
+    if gate["cap_games"] < gate["floor_games"]:
+        if "cap_games" not in given_gate:
+            gate["cap_games"] = 10 * gate["floor_games"]
+        elif "floor_games" not in given_gate:
+            gate["floor_games"] = gate["cap_games"]
 
 
 def measure_command_speed(

@@ -9,7 +9,7 @@ import hashlib
 import os
 import re
 import unicodedata
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,7 @@ from executors.jobs import templates
 from executors.jobs.environment import PYTHON_VARIABLE
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names, known_names_hint
-from ringrift_cluster.projects import shell_commands
+from ringrift_cluster.projects import shell_commands, stage_layout
 from ringrift_cluster.projects.manifest_tables import (
     STAGE_KEYS,
     TEMPLATE_KEYS,
@@ -174,16 +174,19 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
         suggestion = "".join(f" ([{name}] may be a misspelling of it)" for name in close_names)
         needed = ", ".join(f"[{name}]" for name in STAGES)
         raise BadProject(f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}")
-    steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY)]
-    names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
+        later = stage_layout.stages_after_training(programs, (*STAGES, SHOW, PLAY))
+        steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY, *later)]
+        names = [*STAGES[:2], *steps, "training", *later, "evaluation", *(n for n in (SHOW, PLAY) if n in programs)]
+        programs = {name: stage_layout.expand_table(name, programs[name], later) for name in names}
         project_file = convert_table(tables, ProjectFile, "")
         shell_commands.build_commands(project_file.build)
         built_python = shell_commands.built_interpreter_path(project_file.build)
         stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
-                _check_placeholders(stage, steps)
+                chain = {other.name: other.program for other in stages}
+                _check_placeholders(stage, *stage_layout.chain_placeholders(stage.name, chain))
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
@@ -201,18 +204,18 @@ def _activated(stage: ProjectStage) -> ProjectStage:
 
 def validate_stage_table(name: str, table: Mapping[str, Any], checkout: Path) -> None:
     """Validate a stage's table. Raises BadProject or ValueError."""
-    _check_placeholders(_build_stage(name, table, checkout, "", gpus=False), ())
+    stage = _build_stage(name, table, checkout, "", gpus=False)
+    own = {"state"} if stage.program.state else set()
+    _check_placeholders(stage, "games" if name == "training" else "", own)
 
 
-def _check_placeholders(stage: ProjectStage, steps: Sequence[str]) -> None:
+def _check_placeholders(stage: ProjectStage, input_name: str, provided: Collection[str]) -> None:
     """Raise ValueError if a command uses a placeholder that the pipeline does not provide to its stage.
 
     An input list with an unknown name expands to an empty list, so the command would silently receive no inputs.
     """
-    input_name = "games" if not steps or stage.name == steps[0] else "data"
     available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
-    if stage.name not in STAGE_PLACEHOLDERS or stage.name == "training":
-        available.add(input_name)
+    available |= {*provided, *filter(None, [input_name])}
     placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)} - {
         *templates.BUILT_IN
     }
@@ -236,6 +239,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
     }
     names = [stage.name for stage in project.stages]
     preprocessing = names[names.index("selfplay") + 1 : names.index("training")]
+    later = names[names.index("training") + 1 : names.index("evaluation")]
     players = key.rpartition("_")[2].removesuffix("p")
     value: dict[str, Any] = {
         "initial": stages["initial"],
@@ -244,6 +248,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         "gate": {"stage": stages["evaluation"]},
         "players": int(players) if players.isdecimal() else 2,
         "steps": [{"name": name, "stage": stages[name]} for name in preprocessing],
+        "after_training": [{"name": name, "stage": stages[name]} for name in later],
     }
     value |= {name: stages[name] for name in (SHOW, PLAY) if name in stages}
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
@@ -351,7 +356,7 @@ def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: st
                 f"[{name}] sets the parameter `{unknown_name}`, which its command does not use; "
                 f"did you mean {suggestions[0]}?"
             )
-    program = template_for_checkout(program, checkout, python)
+    program = stage_layout.with_state(name, template_for_checkout(program, checkout, python), params)
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
     return ProjectStage(

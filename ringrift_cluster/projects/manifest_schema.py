@@ -33,6 +33,13 @@ def project_file_schema() -> Schema:
     The keys of a stage are in `definitions.stage`, to which each stage's table refers. There are no other references.
     """
     template_keys = _struct_schema(Template)["properties"]
+    rule = template_keys["outputs"]["items"]
+    rule["properties"]["dir"] = {
+        "type": "string",
+        "description": "A directory inside `{out}`, or a pattern of directories, to use instead of `glob`. Each "
+        "directory is stored as one artifact.",
+    }
+    rule |= {"required": ["kind"], "oneOf": [{"required": ["glob"]}, {"required": ["dir"]}]}
     stage = {
         "type": "object",
         "properties": _struct_schema(StageFields)["properties"] | {key: template_keys[key] for key in TEMPLATE_KEYS},

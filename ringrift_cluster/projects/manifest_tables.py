@@ -36,7 +36,9 @@ STAGE_DESCRIPTIONS = {
     "show": "The stage that prints one recorded game, for `games show` and the dashboard.",
     "play": "The stage that lets users play against a model.",
 }
-OTHER_STAGE_DESCRIPTION = "A preprocessing stage. These stages run in file order between self-play and training."
+OTHER_STAGE_DESCRIPTION = (
+    "An additional stage. These stages run in file order between self-play and training, unless they set `after`."
+)
 
 
 class BuildCommands(Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,6 +61,9 @@ class StageFields(Struct, frozen=True):
     #: If true, `run` is a Bash script, which may use `&&`, pipes, redirection and variables. The value of a placeholder
     #: is never interpreted by the shell.
     shell: bool = False
+    #: Makes an additional stage run after `training`, or after another such stage, instead of before training. The last
+    #: of these stages produces the model.
+    after: str = ""
     #: The name of a built-in job template to run instead of a command.
     template: str = ""
     #: The built-in job template that replaces `template` if no node has a GPU.

@@ -162,6 +162,7 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
         extended = replace(
             old,
             steps=_with_new_steps(old.steps, new.steps, settings),
+            after_training=_with_new_steps(old.after_training, new.after_training, settings),
             show=new.show if _is_new_stage(new.show, settings) else old.show,
             play=new.play if _is_new_stage(new.play, settings) else old.play,
         )
@@ -171,7 +172,7 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
 
 
 def _with_new_steps(current: Collection[Step], wanted: Collection[Step], settings: Settings) -> tuple[Step, ...]:
-    """Return a config's preprocessing stages, inserting each new stage after its predecessor in the project."""
+    """Return a config's additional stages, inserting each new stage after its predecessor in the project."""
     steps, position = list(current), 0
     for step in wanted:
         names = [existing.name for existing in steps]

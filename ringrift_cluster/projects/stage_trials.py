@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -17,10 +18,21 @@ from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.show import GameDisplayError
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines.protocol import BadMove, NoTurn
-from executors.jobs.templates import ADAPTERS
+from executors.jobs import stage_inputs
+from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import usable_cores
-from executors.types import Progress, Report
-from ringrift_cluster.projects.manifest import FILE, PLAY, SHOW, Project, ProjectStage
+from executors.types import Progress
+from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
+from ringrift_cluster.projects.passed_trials import PassedTrials
+from ringrift_cluster.projects.trial_files import (
+    StageFile,
+    main_output,
+    paths_of,
+    reported_files,
+    stage_input_files,
+    training_chain,
+)
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.settings.templates import Template
 
 #: Timeout for `--help`. Some commands spend a long time on imports before they parse their arguments.
@@ -41,8 +53,12 @@ class StageResult(Struct, frozen=True):
     metrics: dict[str, str] = {}
     #: Directory that contains the trial's logs.
     folder: str = ""
-    #: The output file that is passed to the next stage.
+    #: The main output: the model, the first games file, or else the first file.
     file: str = ""
+    #: All outputs, in order.
+    outputs: tuple[StageFile, ...] = ()
+    #: Whether this is the result of an earlier attempt, which was not repeated because nothing had changed.
+    reused: bool = False
 
 
 class TrialObserver:
@@ -67,35 +83,43 @@ def try_stages(
     interrupted: Callable[[], bool] = lambda: False,
     observer: TrialObserver = TrialObserver(),
     cores: int | None = None,
+    passed: PassedTrials | None = None,
 ) -> Iterator[StageResult]:
     """Yield each stage's trial result, stopping at the first failure.
 
     If `run` is false, no stage runs, and only the command-line options of built-in projects are checked. The evaluation
     needs only the initial model, so it is tried even if a later stage fails, and runs in parallel with the other stages
-    if there is more than one CPU core.
+    if there is more than one CPU core. A trial that has a record in `passed` is not repeated.
     """
-    outputs: dict[str, Path] = {}
+    outputs: dict[str, tuple[StageFile, ...]] = {}
+    selfplay_counts: dict[str, int] = {}
 
     def tried(stage: ProjectStage) -> StageResult:
         # A user is waiting for this trial, so do not lower its process priority.
         program = replace(stage.program, nice=0)
         if stage.name == SHOW:
-            return _try_show_stage(stage, program, outputs["selfplay"], key, place, run=run, interrupted=interrupted)
+            games = (*paths_of(outputs["selfplay"], RECORDS), *paths_of(outputs["selfplay"], "games"))[0]
+            return _try_show_stage(stage, program, games, key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
-            return _try_play_stage(stage, program, outputs["initial"], key, place, run=run)
-        params, inputs = trial_params(stage), stage_input_files(stage, project, outputs)
+            model = Path(main_output("initial", outputs["initial"]))
+            return _try_play_stage(stage, program, model, key, place, run=run)
+        params, inputs = trial_params(stage, selfplay_counts), stage_input_files(stage, project, outputs)
+        record = passed.record_name(stage, params, inputs) if passed and run else ""
+        if passed and record and (earlier := _earlier_result(passed.read(record))):
+            return earlier
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
-                outputs[stage.name] = _create_empty_file(place / f"{stage.name}.made")
+                empty_file = str(_create_empty_file(place / f"{stage.name}.made"))
+                files = tuple(StageFile(empty_file, kind) for kind in _expected_kinds(stage))
                 # Check only built-in projects: a user's command might ignore `--help` and start working.
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
                 problem = (
                     rejected_options_error(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
                 )
-                return StageResult(stage.name, stage.template, problem, folder=folder)
+                return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
             observer.started(stage.name, folder)
             report = trial.run(
                 interrupted=interrupted, on_progress=lambda progress: observer.advanced(stage.name, progress)
@@ -108,13 +132,24 @@ def try_stages(
         if stage.name == "evaluation" and report.match is None:
             problem = "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        file = outputs[stage.name] = stage_output(stage, report, trial.folder.out)
-        return StageResult(
-            stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, str(file)
+        files = reported_files(stage, report, trial.folder.path)
+        if stage in training_chain(project)[:-1] and all(file.kind == TRAINING_STATE for file in files):
+            problem = "the command produced no file for the next stage; declare its files in `outputs`"
+            return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
+        file = main_output(stage.name, files)
+        result = StageResult(
+            stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, file, files
         )
+        if passed:
+            passed.write(record, result)
+        return result
 
     def seen(stage: ProjectStage) -> StageResult:
         result = tried(stage)
+        if not result.problem:
+            outputs[stage.name] = result.outputs
+        if stage.name == "selfplay":
+            selfplay_counts.update(result.counts)
         observer.ended(result)
         return result
 
@@ -131,6 +166,21 @@ def try_stages(
                 evaluation_future = pool.submit(seen, evaluation)
         if "initial" in outputs and not interrupted():
             yield evaluation_future.result() if evaluation_future else seen(evaluation)
+
+
+def _earlier_result(record: bytes | None) -> StageResult | None:
+    """Decode the record of a passed trial. Return None if it is unreadable or one of its outputs has been deleted."""
+    try:
+        result = msgspec.json.decode(record or b"", type=StageResult)
+    except msgspec.DecodeError:
+        return None
+    return replace(result, reused=True) if all(Path(file.path).exists() for file in result.outputs) else None
+
+
+def _expected_kinds(stage: ProjectStage) -> list[str]:
+    """Return the kinds of outputs that a stage would produce if it ran."""
+    required = REQUIRED_OUTPUTS.get(stage.name, {}).get("require_outputs", [])
+    return list(dict.fromkeys((*stage_inputs.output_kinds(stage.program), *required))) or [stage_inputs.DATA]
 
 
 def _try_show_stage(
@@ -173,34 +223,16 @@ def _try_play_stage(
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))
 
 
-def trial_params(stage: ProjectStage) -> dict[str, str]:
+def trial_params(stage: ProjectStage, selfplay_counts: Mapping[str, int]) -> dict[str, str]:
     """Return the parameters of a stage's work items, with the smaller values for a trial run."""
+    totals = {
+        name: str(selfplay_counts.get(name.removesuffix("_seen"), 0))
+        for name in stage_inputs.TOTALS
+        if name in used_parameter_names(stage.program)
+    }
     players = {"participant_a": "a", "participant_b": "b", "groups": "1"} if stage.name == "evaluation" else {}
     games = {"games": "2"} if stage.name in ("selfplay", "evaluation") else {}
-    return {**games, **players, **stage.params, **stage.trial}
-
-
-def stage_input_files(stage: ProjectStage, project: Project, outputs: Mapping[str, Path]) -> dict[str, Path]:
-    """Return a stage's input files under the names that the pipeline gives them."""
-    names = [entry.name for entry in project.stages]
-    previous = names[names.index(stage.name) - 1]
-    games = {f"games-0000{outputs[previous].suffix or '.npz'}": outputs[previous]} if previous in outputs else {}
-    match stage.name:
-        case "initial":
-            return {}
-        case "selfplay":
-            return {"model": outputs["initial"]}
-        case "evaluation":
-            return {"a": outputs["initial"], "b": outputs["initial"]}
-    data = games if previous == "selfplay" else {"data": outputs[previous]}
-    return data | ({"init": outputs["initial"]} if stage.name == "training" else {})
-
-
-def stage_output(stage: ProjectStage, report: Report, out: Path) -> Path:
-    """Return the output for the next stage: the model, the game file, or a preprocessing stage's first output."""
-    kind = {"initial": "model", "training": "model", "selfplay": "games"}.get(stage.name, "")
-    paths = [output.path for output in report.outputs if kind in ("", output.kind)]
-    return out / paths[0] if paths else out
+    return {**totals, **games, **players, **stage.params, **stage.trial}
 
 
 def _create_empty_file(path: Path) -> Path:

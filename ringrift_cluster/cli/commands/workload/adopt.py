@@ -15,7 +15,9 @@ import msgspec
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from executors.storage import directory_archive
 from executors.storage.durable_files import sha256_of
+from executors.storage.packed_tree import TreeArchiveError
 from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import settled_feature_level
@@ -26,7 +28,16 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.projects import capabilities as abilities
-from ringrift_cluster.projects import code_versions, manifest, setting_changes, sizing, stage_trials, wizard
+from ringrift_cluster.projects import (
+    code_versions,
+    manifest,
+    passed_trials,
+    setting_changes,
+    sizing,
+    stage_layout,
+    stage_trials,
+    wizard,
+)
 from ringrift_cluster.projects.capabilities import CapabilityTrials, ProjectCapabilities
 from ringrift_cluster.projects.code_versions import PackedVersion
 from ringrift_cluster.projects.manifest import BadProject, Project
@@ -112,7 +123,9 @@ def adopt(
             adoption = _AdoptionRun(client, checkout, interpreter, gpus, config, of_project)
             copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
             trials = (
-                [] if dry_run else list(_run_trials(copy, adoption.configs, adoption.python, call, client, run=trial))
+                []
+                if dry_run
+                else list(_run_trials(copy, checkout, adoption.configs, adoption.python, call, client, run=trial))
             )
             stages = code_versions.add_failure_hints(
                 [stage for trial_group in trials for stage in trial_group.stages], adoption.found, copy.checkout
@@ -152,6 +165,10 @@ class _AdoptionRun:
             )
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
         project = manifest.load_project(checkout, python, self.gpus)
+        programs = {stage.name: stage.program for stage in project.stages}
+        feature = stage_layout.level_4_feature(programs, project.loop.get("gate", {})) if self._level < 4 else ""
+        if feature:
+            raise BadProject(f"{feature} requires feature level 4; raise the level with `ringrift-node feature-level`")
         self.keys = tuple(configs or project.configs)
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
@@ -271,26 +288,37 @@ class _TrialGroup(msgspec.Struct, frozen=True):
 
 
 def _run_trials(
-    project: Project, configs: dict[str, GameConfig], python: str, call: CliContext, client: Client, *, run: bool
+    project: Project,
+    checkout: Path,
+    configs: dict[str, GameConfig],
+    python: str,
+    call: CliContext,
+    client: Client,
+    *,
+    run: bool,
 ) -> Iterator[_TrialGroup]:
     """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
     config_by_digest: dict[str, str] = {}
     player_counts = sorted({game_config.players for game_config in configs.values()})
     for players in player_counts:
         keys = [key for key, game_config in configs.items() if game_config.players == players]
-        trial_dir = Path(tempfile.mkdtemp(prefix="ringrift-adopt-"))
+        trial_dir = Path(tempfile.mkdtemp(prefix=passed_trials.PREFIX))
+        # A RingRift checkout is too large to compare, and its stages are known to work.
+        has_manifest = (project.checkout / manifest.FILE).is_file()
+        passed = passed_trials.PassedTrials(project, checkout, keys[0], trial_dir) if run and has_manifest else None
         with catch_termination_signals() as interrupted, trial_observer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
                 observer.tries(keys[0], f"{players} players")
             stages = []
             for stage in stage_trials.try_stages(
-                project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer
+                project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer, passed=passed
             ):
                 stages.append(stage)
                 if stage.stage == "initial" and stage.file and _uses_trial_model(client, project, keys[0]):
-                    _refuse_known_weights(client, keys[0], Path(stage.file), config_by_digest)
+                    _refuse_known_weights(client, keys[0], _model_file(stage), config_by_digest)
             capabilities = None
-            if run and (project.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
+            if passed and not any(stage.problem for stage in stages):
+                passed.forget()
                 capability_trials = CapabilityTrials(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
                 )
@@ -312,24 +340,40 @@ def _concurrent_job_capacity(client: Client, gpus: bool) -> int:
 def _upload_initial_models(client: Client, project: Project, trials: list[_TrialGroup]) -> dict[str, str]:
     """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
     model_files = {
-        trial_group.keys[0]: stage.file
+        trial_group.keys[0]: stage
         for trial_group in trials
         for stage in trial_group.stages
         if stage.stage == "initial" and stage.file
     }
     return {
-        key: client.upload(Path(file), kind="model", config=key)
-        for key, file in model_files.items()
+        key: client.upload(_model_file(stage), kind="model", config=key)
+        for key, stage in model_files.items()
         if _uses_trial_model(client, project, key)
     }
+
+
+def _model_file(stage: StageResult) -> Path:
+    """Return the model of a trial as a file, which for a directory is its archive."""
+    model = Path(stage.file)
+    if not model.is_dir():
+        return model
+    archive = Path(stage.folder, "packed", model.name)
+    archive.parent.mkdir(exist_ok=True)
+    try:
+        with archive.open("wb") as file:
+            directory_archive.pack(model, file)
+    except TreeArchiveError as error:
+        raise BadProject(f"cannot store the model of [{stage.stage}]: {error}") from error
+    return archive
 
 
 def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
     """Return whether the model from a config's trial run should become its first champion.
 
-    It should not if the config has a champion, or if the trial runs a reduced version of the initial stage.
+    It should not if the config has a champion, or if the trial runs a reduced version of the initial stage. Training
+    state is stored only by a job.
     """
-    if any(stage.trial for stage in project.stages if stage.name == "initial"):
+    if any(stage.trial or stage.program.state for stage in project.stages if stage.name == "initial"):
         return False
     return not client.models(ModelFilter(config=key, status="champion", limit=1)).models
 

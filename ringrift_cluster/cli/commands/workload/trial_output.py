@@ -43,6 +43,8 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
         self._running.pop(found.stage, None)
         summary = format_key_values(found.counts) or format_key_values(found.metrics) or Path(found.file).name
         success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"
+        if found.reused:
+            success_text = f"passed in the previous attempt, and is unchanged: {summary}"
         self._print(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
 
     def repeat(self) -> None:

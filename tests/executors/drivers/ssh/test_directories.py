@@ -55,7 +55,9 @@ async def test_on_a_node(tmp_path: Path) -> None:
         cluster.add("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
         second = cluster.place("w2", "n1")
         await eventually(lambda: cluster.work("w2").status is WorkStatus.COMPLETED)
-        check_second_job(cluster.state.jobs[second.job].outputs, local.blobs, tmp_path / "unpacked")
+        check_second_job(
+            cluster.state.jobs[second.job].outputs, BlobStore(tmp_path / "artifacts"), tmp_path / "unpacked"
+        )
 
 
 async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:

@@ -1,0 +1,116 @@
+"""Passes the outputs of trial runs from stage to stage as the pipeline does, and reports files that nothing reads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from msgspec import Struct
+
+from executors.jobs import stage_inputs
+from executors.jobs.input_files import STATE_DIR
+from executors.storage import directory_archive
+from executors.types import Report
+from ringrift_cluster.projects.manifest import Project, ProjectStage
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
+from statemachine.work import chains
+
+#: Maximum number of file names in a warning.
+MAX_NAMES = 3
+
+
+class StageFile(Struct, frozen=True):
+    """A file or directory that a trial run produced. `path` is absolute."""
+
+    path: str
+    kind: str
+
+
+#: The outputs of each stage that has been tried.
+Outputs = Mapping[str, Sequence[StageFile]]
+
+
+def reported_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[StageFile, ...]:
+    """Return the outputs of a trial run, including its training state."""
+    files = [StageFile(str(job_dir / "out" / output.path), output.kind) for output in report.outputs]
+    if stage.program.state and directory_archive.has_files(job_dir / STATE_DIR):
+        files.append(StageFile(str(job_dir / STATE_DIR), TRAINING_STATE))
+    return tuple(files)
+
+
+def training_chain(project: Project) -> Sequence[ProjectStage]:
+    """Return the stages from the first that reads the games to the one that produces the model."""
+    names = [stage.name for stage in project.stages]
+    return project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
+
+
+def paths_of(files: Sequence[StageFile], kind: str) -> list[Path]:
+    return [Path(file.path) for file in files if file.kind == kind]
+
+
+def main_output(stage: str, files: Sequence[StageFile]) -> str:
+    """Return the newest model of a stage or, if there is none, its first games file or its first output."""
+    paths = paths_of(files, "model")[-1:] or (paths_of(files, "games") if stage == "selfplay" else [])
+    return str(paths[0]) if paths else next((file.path for file in files), "")
+
+
+def stage_input_files(stage: ProjectStage, project: Project, outputs: Outputs) -> dict[str, Path]:
+    """Return a stage's input files under the names that the pipeline gives them."""
+    if stage.name == "initial":
+        return {}
+    model = Path(main_output("initial", outputs["initial"]))
+    if stage.name in ("selfplay", "evaluation"):
+        return dict.fromkeys(("model",) if stage.name == "selfplay" else ("a", "b"), model)
+    previous = project.stages[project.stages.index(stage) - 1]
+    files = outputs[previous.name]
+    if previous.name == "selfplay":
+        games = enumerate(paths_of(files, "games"))
+        inputs = {f"games-{number:04d}{path.suffix or '.npz'}": path for number, path in games}
+    else:
+        takes = stage_inputs.upstream_takes(stage.program, stage.params, previous.name, previous.program)
+        inputs = {name: Path(file.path) for take in takes for name, file in chains.select_outputs(take, files).items()}
+    if stage.name == "training":
+        inputs["init"] = model
+        if stage.program.state and (states := paths_of(outputs["initial"], TRAINING_STATE)):
+            inputs["state"] = states[0]
+    return inputs
+
+
+def output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
+    """Yield a warning for each stage whose outputs the pipeline does not use as their author would expect."""
+    chain = training_chain(project)
+    readers = dict(zip(("selfplay", *(stage.name for stage in chain)), chain, strict=False))
+    for name in ("initial", "selfplay", *(stage.name for stage in chain)):
+        files, reader = outputs[name], readers.get(name)
+        models = paths_of(files, "model") if reader is None else []
+        read = {*stage_input_files(reader, project, outputs).values()} if reader else {*models}
+        unread = [Path(f.path) for f in files if f.kind not in (RECORDS, TRAINING_STATE) and Path(f.path) not in read]
+        if unread:
+            yield f"warning: no stage reads {_names(unread)} of [{name}]; {_unread_advice(name, reader)}"
+        if len(models) > 1:
+            yield (
+                f"warning: [{name}] produced {len(models)} models, and each becomes a candidate, from {models[0].name} "
+                f"to {models[-1].name}; to test only the last one, narrow the pattern in `outputs`"
+            )
+        if name not in ("initial", "selfplay") and (games := paths_of(files, "games")):
+            yield (
+                f"warning: the output {_names(games)} of [{name}] has the kind `games`, so it enters the training "
+                "window like self-play games; choose another kind for data that only the next stage reads"
+            )
+    if paths_of(outputs.get("evaluation", ()), "games"):
+        yield "the games of [evaluation] are stored as records, which can be viewed but are never trained on"
+    if any(stage.program.state for stage in chain) and not paths_of(outputs["training"], TRAINING_STATE):
+        yield "warning: [training] left no file in {state}, so every training job starts without state"
+
+
+def _unread_advice(name: str, reader: ProjectStage | None) -> str:
+    if name == "selfplay":
+        return "training reads only the kind `games`, and files of the kind `records` can be viewed"
+    if reader is not None:
+        return f"{{data}} is only the first file, so use {{each:data}} or {{inputs:data}} in [{reader.name}] for all"
+    return "files for the next training job, such as optimizer state, belong in {state}"
+
+
+def _names(paths: Sequence[Path]) -> str:
+    more = f" and {len(paths) - MAX_NAMES} more" if len(paths) > MAX_NAMES else ""
+    return ", ".join(path.name for path in paths[:MAX_NAMES]) + more
