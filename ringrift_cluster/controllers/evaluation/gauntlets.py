@@ -2,15 +2,20 @@
 
 A failed evaluation job contributes no games, so it can neither pass nor reject a candidate model. The gating match is
 abandoned after too many failures.
+
+Each running evaluation has a successor: a pending evaluation that depends on it. The successor becomes ready in the
+same log entry that frees the slot, so self-play cannot take the slot before this controller runs again.
 """
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.evaluation import calibration
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation import calibration, concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     active_evaluations,
-    games_per_group,
+    is_on_unreachable_node,
     next_evaluations,
     rated_player_name,
     rating_game_priority,
@@ -19,20 +24,22 @@ from ringrift_cluster.controllers.work_items import is_artifact_lost, is_availab
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
 from statemachine.models.registry import failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
+from statemachine.work.queue import DEPENDENTS_LEVEL
 
-#: Number of concurrent evaluation work items per gating match. More are queued if the match needs them to reach its
-#: minimum number of games.
+#: Minimum number of concurrent evaluations per gating match. More run if the match needs them to reach its minimum
+#: number of games, or if it is expected to be long.
 IN_FLIGHT = 2
-#: Number of permanently failed evaluation work items that a gating match tolerates before it is abandoned. No failures
-#: are tolerated if an earlier gating match of the same candidate failed.
+#: Number of permanently failed evaluation work items that a short gating match tolerates before it is abandoned. No
+#: failures are tolerated if an earlier gating match of the same candidate failed.
 MAX_FAILED_EVALUATIONS = 3
 #: The cancellation reason for evaluations whose gating match has finished. `_has_cancelled_evaluation` matches on this
 #: text.
@@ -84,18 +91,17 @@ def conclude_without_verdict(test: Gauntlet, status: GauntletStatus, note: str) 
 
 
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
-    spec, gate = test.spec, config.gate
+    spec = test.spec
     opponent = participant_model_digest(spec.opponent)
-    active_items = active_evaluations(state, spec.gauntlet)
-    in_flight = max(IN_FLIGHT, -(-spec.floor_games // (gate.groups_per_job * games_per_group(config)))) if urgent else 1
-    items, names = numbered_items(state, spec.gauntlet, in_flight - len(active_items))
+    items, _ = numbered_items(state, spec.gauntlet, 0)
+    tolerated = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
     failed = [item for item in items if item.status is WorkStatus.FAILED or _has_cancelled_evaluation(item)]
     note = ""
     if is_artifact_lost(state, spec.candidate):
         note = "the candidate's model file is no longer available on any node"
     elif opponent not in ("", queries.champion_digest(state, spec.config)) and not is_available(state, opponent):
         note = "the opponent's model file is no longer available on any node"
-    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else MAX_FAILED_EVALUATIONS):
+    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else tolerated):
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
     if note:
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
@@ -104,9 +110,45 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     pairing = Pairing(
         spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
     )
+    if urgent:
+        return [*_next_gating_evaluations(state, config, test, pairing)]
+    active_items = active_evaluations(state, spec.gauntlet)
+    _, names = numbered_items(state, spec.gauntlet, 1 - len(active_items))
     return [*next_evaluations(state, pairing, names, active_items)]
 
 
+def _next_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, pairing: Pairing) -> list[AddWork]:
+    """Return the evaluations that bring a gating match up to its limit, and the missing successors."""
+    spec, job_games = test.spec, concurrency.full_job_games(config)
+    games_in_flight = max(
+        concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test)),
+        max(IN_FLIGHT, -(-spec.floor_games // job_games)) * job_games,
+    )
+    groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, spec.cap_games))
+    ready_items, successors = [], {}
+    for item in active_evaluations(state, spec.gauntlet):
+        predecessor = state.work.get(item.spec.depends_on[0]) if item.spec.depends_on else None
+        if predecessor is None or predecessor.status not in OPEN_WORK:
+            ready_items.append(item)
+        elif not is_on_unreachable_node(state, predecessor):
+            successors[predecessor.work] = item
+    room = concurrency.jobs_within_limit(config, ready_items, games_in_flight, groups)
+    dependencies: list[tuple[str, ...]] = [()] * min(room, concurrency.free_queue_places(ready_items))
+    if state.cluster.feature_level >= DEPENDENTS_LEVEL:
+        running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
+        # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
+        queue_places = state.limits.pending_per_class // 2 - len(successors)
+        dependencies += [(name,) for name in running[: max(min(len(running) + room, queue_places), 0)]]
+    _, names = numbered_items(state, spec.gauntlet, len(dependencies))
+    new_items = next_evaluations(state, replace(pairing, groups=groups), names, [*ready_items, *successors.values()])
+    return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
+
+
 def _has_cancelled_evaluation(item: Work) -> bool:
-    """Return whether an evaluation was cancelled before its gating match finished."""
+    """Return whether an evaluation was cancelled before its gating match finished.
+
+    A successor that never ran is not counted, because it is cancelled whenever its predecessor fails.
+    """
+    if item.spec.depends_on and not item.grants:
+        return False
     return item.status is WorkStatus.CANCELLED and not item.reason.startswith(GAUNTLET_FINISHED_REASON)

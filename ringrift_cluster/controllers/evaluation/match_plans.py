@@ -13,9 +13,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from executors.engines import version_players
+from ringrift_cluster.controllers.evaluation import concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
     Pairing,
+    active_evaluations,
     next_evaluations,
     obsolete_evaluations,
     unfinished_group_count,
@@ -25,9 +27,10 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.meetings import MatchState, Results
+from statemachine.evaluation.abtests import first_player_sample, plan_sprt
+from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
-from statemachine.evaluation.progress import plan_results, playable_matches, read
+from statemachine.evaluation.progress import TEST, plan_results, playable_matches, read
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -35,13 +38,11 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
-from statemachine.types import Format
 
-#: Maximum number of pending or running evaluations per plan.
-IN_FLIGHT = 32
-#: A lower concurrency limit for an SPRT plan, which may be decided before its evaluations finish.
-SEQUENTIAL_IN_FLIGHT = 4
-#: Number of permanently failed evaluations that a match tolerates while its other evaluations make progress.
+#: The jobs of matches with a fixed length are sized so that each slot runs about this many. Few slots are then idle
+#: while the last jobs finish.
+JOBS_PER_SLOT = 4
+#: Number of permanently failed evaluations that a short match tolerates while its other evaluations make progress.
 MAX_FAILED = 3
 #: A plan without any results is abandoned after this many matches could not be played.
 MAX_UNPLAYED = 8
@@ -71,16 +72,36 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     meetings = playable_matches(plan, results)
     if not meetings:
         return _complete_plan(plan, results)
-    limit = SEQUENTIAL_IN_FLIGHT if plan.spec.format is Format.SEQUENTIAL else IN_FLIGHT
-    free_slots = limit - len(state.index.gauntlet_work.get(name, ()))
+    free_slots, groups = _next_jobs(state, config, plan, results, len(meetings))
     commands: list[Command] = []
     for meeting in meetings:
-        match_commands = _advance_match(state, config, plan, meeting, results, free_slots)
+        match_commands = _advance_match(state, config, plan, meeting, results, free_slots, groups)
         commands += match_commands
         free_slots -= len(match_commands)
         if free_slots <= 0:
             break
     return commands
+
+
+def _next_jobs(state: State, config: GameConfig, plan: Plan, results: Results, matches: int) -> tuple[int, int]:
+    """Return how many evaluations a plan with `matches` playable matches may queue now, and the groups of each."""
+    spec, test = plan.spec, plan_sprt(plan)
+    items = active_evaluations(state, spec.plan)
+    if test is None:
+        games_in_flight = matches * spec.games // JOBS_PER_SLOT
+    else:
+        games_in_flight = max(
+            concurrency.sprt_games_in_flight(test, first_player_sample(PlanScoreboard(plan, results), TEST)),
+            concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config),
+        )
+    if version_players.version_prefix(spec.players[0]):
+        groups = version_players.GROUPS
+    else:
+        groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, matches * spec.games))
+    jobs = concurrency.free_queue_places(items)
+    if test is not None:
+        jobs = min(jobs, max(concurrency.jobs_within_limit(config, items, games_in_flight, groups), int(not items)))
+    return jobs, groups
 
 
 def _complete_plan(plan: Plan, results: Results) -> list[Command]:
@@ -95,7 +116,7 @@ def _complete_plan(plan: Plan, results: Results) -> list[Command]:
 
 
 def _advance_match(
-    state: State, config: GameConfig, plan: Plan, meeting: MatchState, results: Results, free_slots: int
+    state: State, config: GameConfig, plan: Plan, meeting: MatchState, results: Results, free_slots: int, groups: int
 ) -> Sequence[Command]:
     """Queue the evaluations that a match still needs, or forfeit the match if it cannot be played."""
     name, a, b = plan.spec.plan, meeting.a or "", meeting.b or ""
@@ -105,19 +126,16 @@ def _advance_match(
     items, names = numbered_items(state, f"{name}/{meeting.name}", free_slots)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
-        forfeit = _find_forfeiting_player(
-            failed, a, b, results, goes_on=bool(meeting.games or unfinished_group_count(items))
-        )
+        is_progressing = meeting.games or unfinished_group_count(items)
+        tolerated = concurrency.tolerated_failures(items, MAX_FAILED) if is_progressing else 0
+        forfeit = _find_forfeiting_player(failed, a, b, results, tolerated)
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
     default_priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
     priority = default_priority if plan.spec.priority is None else plan.spec.priority
     by_versions = bool(version_players.version_prefix(a))
-    pairing = Pairing(
-        plan.spec.config, a, b, meeting.missing, name, priority,
-        groups=version_players.GROUPS if by_versions else 0, params={MEETING: meeting.name},
-    )  # fmt: skip
+    pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, {MEETING: meeting.name})
     new_items = next_evaluations(state, pairing, names, items)
     needs_template = by_versions and new_items and state.template(version_players.TEMPLATE) is None
     return [_template_for_versions(), *new_items] if needs_template else new_items
@@ -129,7 +147,7 @@ def _template_for_versions() -> ChangeSetting:
 
 
 def _find_forfeiting_player(
-    failed: list[Work], a: str, b: str, results: Results, *, goes_on: bool
+    failed: list[Work], a: str, b: str, results: Results, tolerated: int
 ) -> tuple[str, str] | None:
     """Return the player that forfeits a match ("" if the fault cannot be attributed) and the reason.
 
@@ -139,7 +157,7 @@ def _find_forfeiting_player(
     for side, player in (("a", a), ("b", b)):
         if player_error := last_failure.reason.partition(CANNOT_PLAY.format(side))[2]:
             return player, player_error.partition("\n")[0]
-    if goes_on and len(failed) <= MAX_FAILED:
+    if len(failed) <= tolerated:
         return None
     played = {player for _, *players in results for player in players}
     idle = [player for player in (a, b) if player not in played]

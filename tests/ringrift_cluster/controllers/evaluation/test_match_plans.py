@@ -100,7 +100,8 @@ def test_an_evaluation_has_the_files_of_both_players_and_names_its_match() -> No
 def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
     cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000)
     assert len(waiting(decided(cluster))) == 32
-    assert play(cluster) == 10_000 // 2 // 25
+    assert play(cluster) >= 10_000 // 2 // 25
+    assert read(cluster.state.plans["cup"], plan_results(cluster.state, "cup")).meetings[0].games == 10_000
     assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000)))) == 4
 
 

@@ -1,0 +1,86 @@
+"""Decides how many evaluation jobs of a test or tournament are queued at once, and how many games each job plays.
+
+The games that are in flight when an SPRT decides are wasted, so they are limited to a fraction of the test's length.
+Within that limit, jobs are made short enough to fill the cluster. Only a few jobs are pending at any time, so the
+scheduler's fair shares decide how many run, and a long test does not delay the tests that are started after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group, unfinished_group_count
+from ringrift_cluster.scheduler.node_cache import node_cache_for
+from statemachine.accounting import speeds
+from statemachine.evaluation.samples import ScoreSample
+from statemachine.evaluation.sprt import Sprt
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+
+#: The games of an SPRT that may be in flight, as a percentage of the test's length.
+IN_FLIGHT_PERCENT = 15
+#: The expected length of an SPRT counts up to this number of games. Beyond it, only games already played count.
+MAX_EXPECTED_GAMES = 10_000
+#: Jobs are not shortened unless more than this many jobs of full length may be in flight.
+MIN_FULL_JOBS = 4
+#: Jobs are not shortened below this duration, because starting a job takes time.
+MIN_JOB_MS = 120_000
+#: The speed that is assumed until an evaluation of the config has finished: 30 seconds per game.
+ASSUMED_GAMES_PER_HOUR = 120
+#: A test may have `MIN_PENDING` pending jobs, or one for every `RUNNING_PER_PENDING` running jobs if that is more.
+MIN_PENDING, RUNNING_PER_PENDING = 32, 8
+
+
+def full_job_games(config: GameConfig) -> int:
+    """Return the number of games in an evaluation job that has not been shortened."""
+    return config.gate.groups_per_job * games_per_group(config)
+
+
+def sprt_games_in_flight(test: Sprt, sample: ScoreSample) -> int:
+    """Return how many games of an SPRT may be queued or running."""
+    played_games = sample.count * sample.group_games
+    expected_games = min(played_games + test.expected_remaining_games(sample), MAX_EXPECTED_GAMES)
+    return max(played_games, expected_games) * IN_FLIGHT_PERCENT // 100
+
+
+def groups_per_job(state: State, key: str, config: GameConfig, games_in_flight: int) -> int:
+    """Return the number of game groups per job with which `games_in_flight` games fill the cluster.
+
+    A GPU job is never shortened, because it plays its games in batches and would take almost as long with fewer.
+    """
+    gate = config.gate
+    needs = state.resource_needs(gate.stage)
+    if needs.gpus or "games" in gate.stage.params or games_in_flight <= MIN_FULL_JOBS * full_job_games(config):
+        return gate.groups_per_job
+    nodes = node_cache_for(state)
+    nodes.refresh(state)
+    slots = nodes.target_jobs(state, needs)
+    jobs = max(slots + slots // RUNNING_PER_PENDING, 1)
+    min_games = _games_per_hour(state, key) * MIN_JOB_MS // speeds.HOUR_MS
+    group_games = games_per_group(config)
+    return min(max(games_in_flight // (jobs * group_games), -(-min_games // group_games), 1), gate.groups_per_job)
+
+
+def _games_per_hour(state: State, key: str) -> int:
+    """Return the speed of a config's evaluation jobs on the type of device that most recently finished one."""
+    records = [record for record in state.index.speeds.get(key, {}).values() if record.work_type == "evaluation"]
+    if not records:
+        return ASSUMED_GAMES_PER_HOUR
+    return speeds.median_games_per_hour(max(records, key=lambda record: (record.at_ms, record.device)))
+
+
+def free_queue_places(items: Sequence[Work]) -> int:
+    """Return how many more pending jobs a test with these unfinished evaluations may have."""
+    pending = sum(item.status is WorkStatus.PENDING for item in items)
+    return max(MIN_PENDING, (len(items) - pending) // RUNNING_PER_PENDING) - pending
+
+
+def jobs_within_limit(config: GameConfig, items: Sequence[Work], games_in_flight: int, groups: int) -> int:
+    """Return how many jobs of `groups` groups can be added to `items` without exceeding `games_in_flight` games."""
+    return (games_in_flight // games_per_group(config) - unfinished_group_count(items)) // groups
+
+
+def tolerated_failures(items: Sequence[Work], minimum: int) -> int:
+    """Return how many of a test's evaluations may fail permanently: `minimum`, or 1 per 100 completed evaluations."""
+    return max(minimum, sum(item.status is WorkStatus.COMPLETED for item in items) // 100)
