@@ -67,7 +67,14 @@ from statemachine.commands.peers import (
 )
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
-from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    ConfirmSearch,
+    EndSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.tokens import (
     CreateEphemeralJoinToken,
     CreateToken,
@@ -155,6 +162,8 @@ HANDLERS: dict[type[Struct], Handler] = {
     EndPlan: plans.end_plan,
     VoidNodeMatches: job_lifecycle.void_node_matches,
     StartSearch: searches.start,
+    StartSearch2: searches.start_with_options,
+    ConfirmSearch: searches.record_confirmations,
     BeginGeneration: searches.begin_generation,
     TellCandidate: searches.record_candidate_result,
     EndSearch: searches.end_search,

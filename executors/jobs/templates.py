@@ -39,7 +39,8 @@ ADAPTERS = Path(__file__).parents[1] / "adapters"
 #: Maximum number of named groups in a pattern, so that they fit into a job's counts with the output rules' units.
 MAX_GROUPS = 32
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]*")
+#: A placeholder name may contain spaces, as the options of UCI engines do.
+_NAME = re.compile(r"[A-Za-z0-9]( ?[A-Za-z0-9._:@/+-])*")
 #: Matches a config key. The key of an experiment branch has an additional ".NAME" suffix.
 _CONFIG = re.compile(r"([^.]+)_([0-9]+)p(?:\..+)?|(.+)_([0-9]+)p")
 _BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")

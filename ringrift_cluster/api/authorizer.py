@@ -51,7 +51,7 @@ from statemachine.commands.models import ReproduceModel
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.peers import DrainGpu, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
-from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, RetryWork
 from statemachine.replica import Replica
@@ -367,6 +367,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
             ForfeitMatch,
             EndPlan,
             StartSearch,
+            StartSearch2,
             TellCandidate,
             EndSearch,
         ),

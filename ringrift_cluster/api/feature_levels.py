@@ -19,7 +19,7 @@ from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import StartPopulation
-from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.work import AddWork2
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
@@ -30,6 +30,7 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
     StartPlan2: "a one-sided SPRT",
+    StartSearch2: "a search with confirmations, or with spaces or more than 32 characters in a parameter name",
     StartPopulation: "population-based training",
     VoidNodeMatches: "voiding all matches of a node",
     KeepModel: "pinning a model and its games",

@@ -36,7 +36,12 @@ function abTestItem(abTest) {
     ]);
 }
 
-const searchItem = (search) => listItem(search.search_id, search.search_id, search.best && `best fitness ${Number(search.best.fitness.toPrecision(4))}`, statusLabel(search),
+function describeFitness({ best, estimate }) {
+  if (estimate) return `fitness ${Number(estimate.fitness.toPrecision(4))} ± ${Number((estimate.high - estimate.fitness).toPrecision(2))}`;
+  return best && `best single evaluation ${Number(best.fitness.toPrecision(4))}`;
+}
+
+const searchItem = (search) => listItem(search.search_id, search.search_id, describeFitness(search), statusLabel(search),
   h("progress", { value: search.generation, max: search.generations, "aria-label": `Generations of ${search.search_id}` }),
   h("span", { class: "end dim" }, `generation ${number(search.generation)} of ${number(search.generations)}`));
 

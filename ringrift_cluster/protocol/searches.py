@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import Cursor, OfConfig, Scalar
 from ringrift_cluster.protocol.work import NewWork
-from statemachine.types import Id, NamePart, Natural, SearchId, Short
+from statemachine.commands.searches import MAX_CONFIRMATIONS, ParameterName
+from statemachine.types import Id, Natural, SearchId, Short
 
 
 class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -34,8 +35,8 @@ class SearchStart(OfConfig, frozen=True, kw_only=True):
     Candidates play against the current weights, and self-play uses the best weights after they win a test.
     """
 
-    #: Optional if the weights of the config's heuristic are known.
-    space: dict[NamePart, Range] = {}
+    #: Optional if the weights of the config's heuristic are known. A parameter name may contain spaces.
+    space: dict[ParameterName, Range] = {}
     search_id: SearchId | None = None
     evaluation: NewWork | None = None
     #: The count or metric in the evaluation's result that is used as the fitness.
@@ -55,6 +56,9 @@ class SearchStart(OfConfig, frozen=True, kw_only=True):
     #: The initial standard deviation, as a fraction of each range.
     sigma: Annotated[float, Meta(ge=0.001, le=1)] = 0.25
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
+    #: Number of new evaluations of the best parameters, from which `estimate` is computed. Default: 8 at feature level
+    #: 4 for a search with an `evaluation`, otherwise 0.
+    confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] | UnsetType = UNSET
 
 
 class SearchFilter(Cursor, frozen=True, kw_only=True):
@@ -75,7 +79,18 @@ class Candidate(Struct, frozen=True):
     work_id: str
 
 
+class Estimate(Struct, frozen=True):
+    """The mean fitness of the best parameters in new evaluations, and its 95 % confidence interval."""
+
+    fitness: float
+    low: float
+    high: float
+    evaluations: int
+
+
 class Best(Struct, frozen=True):
+    """The candidate with the best single evaluation. If evaluations are noisy, `fitness` is too optimistic."""
+
     fitness: float
     params: dict[str, str]
     generation: int
@@ -103,6 +118,10 @@ class SearchState(Struct, frozen=True):
     candidates: list[Candidate]
     #: In a heuristic search, the test that decides whether the best weights are used.
     test_id: str = ""
+    #: An unbiased estimate for the parameters in `best`. Null until the confirmations have produced two values.
+    estimate: Estimate | None = None
+    #: Number of new evaluations of the best parameters before the search completes.
+    confirmations: int = 0
 
 
 class SearchList(Struct, frozen=True):

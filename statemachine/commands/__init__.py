@@ -34,7 +34,14 @@ from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import JoinEphemeralPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
-from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    ConfirmSearch,
+    EndSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.tokens import CreateEphemeralJoinToken, RevokeJoinToken
 from statemachine.commands.work import AddWork, AddWork2, AddWork3
 from statemachine.types import Id, Natural, Short
@@ -62,7 +69,7 @@ if TYPE_CHECKING:
 else:
     __getattr__ = old_names.module_getattr(__name__)
     #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
-    _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__(), StartPlan2, JoinEphemeralPeer]
+    _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__(), StartPlan2, StartSearch2, JoinEphemeralPeer]
     Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
 Command = Effect | Once | Signed
 
@@ -78,7 +85,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     VoidNodeMatches: 2,
     **dict.fromkeys((KeepModel, ReproduceModel), 3),
     AddGames: 3,
-    StartPlan2: 4,
+    **dict.fromkeys((StartPlan2, StartSearch2, ConfirmSearch), 4),
     ReportCheckpointProblem: 4,
     **dict.fromkeys((JoinEphemeralPeer, CreateEphemeralJoinToken, RevokeJoinToken), 4),
     **dict.fromkeys((AddWork3, RemoveArtifacts), 4),

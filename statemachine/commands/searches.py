@@ -10,6 +10,10 @@ from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.work import AddWork
 from statemachine.types import Dimension, Natural, Number, Ref, SearchId, Short
 
+#: The name of a search parameter. Unlike an ID, it may contain spaces, as the options of UCI engines do.
+ParameterName = Annotated[str, Meta(max_length=64, pattern=r"^[A-Za-z0-9]( ?[A-Za-z0-9._:@/+-])*$(?!\n)")]
+MAX_CONFIRMATIONS = 256
+
 
 class StartSearch(Base, frozen=True, tag="search.start"):
     """Start a search for the parameters that minimize or maximize an objective value."""
@@ -33,6 +37,22 @@ class StartSearch(Base, frozen=True, tag="search.start"):
     #: The initial standard deviation, in thousandths of a parameter's range.
     sigma_milli: Annotated[int, Meta(ge=1, le=1000)] = 250
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
+
+
+class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
+    """Version 2 of StartSearch: parameter names may contain spaces, and the best candidate can be evaluated again."""
+
+    #: The parameter names, in the order of `space`. If set, they replace the names in `space`.
+    names: Annotated[tuple[ParameterName, ...], Meta(max_length=64)] = ()
+    #: Number of new evaluations of the best candidate before the search completes.
+    confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] = 0
+
+
+class ConfirmSearch(Base, frozen=True, tag="search.confirm"):
+    """Record the values of the new evaluations of a search's best candidate, without those that failed."""
+
+    search: Ref
+    values: Annotated[tuple[Number, ...], Meta(max_length=MAX_CONFIRMATIONS)]
 
 
 class BeginGeneration(Base, frozen=True, tag="search.generation"):

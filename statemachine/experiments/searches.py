@@ -8,6 +8,9 @@ reads it from the result of an ordinary work item, or an external client reports
 The optimizer is a separate program that reads one generation's values and writes the next generation's candidates,
 together with its own state as text. Any leader can therefore continue a search from its stored row. Values are compared
 as decimals, because the state machine must not depend on platform-specific floating point.
+
+The best of many noisy values overstates its candidate. A search can therefore end with confirmations: new evaluations
+of the best candidate, which had no part in its selection.
 """
 
 from __future__ import annotations
@@ -15,8 +18,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal
 
+from msgspec import UNSET
+
 from statemachine import stored_texts
-from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    ConfirmSearch,
+    EndSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.schema.searches import Found, Search, SearchStatus
@@ -39,38 +51,70 @@ def evaluation_name(search: str, generation: int, candidate: int) -> str:
     return f"search/{search}/{generation}/{candidate}"
 
 
+def confirmation_names(search: Search) -> list[str]:
+    """Return the IDs of the work items that evaluate a search's best candidate again."""
+    return [f"search/{search.spec.search}/confirm/{number}" for number in range(search.confirmations or 0)]
+
+
 def is_search_evaluation(txn: Txn, item: str) -> bool:
     """Return whether a work item belongs to a parameter search."""
     prefix, _, rest = item.partition("/")
     return prefix == "search" and rest.rsplit("/", 2)[0] in txn.searches.rows
 
 
-def start(txn: Txn, cmd: StartSearch) -> dict[str, object]:
+def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
+    """Start a search whose options are stored in the row beside the plain `StartSearch`."""
+    if len(cmd.names) not in (0, len(cmd.space)):
+        raise Refused(Code.INVALID, f"search {cmd.search!r} has {len(cmd.names)} names for {len(cmd.space)} parameters")
+    if cmd.confirmations == 1 or (cmd.confirmations and cmd.evaluation is None):
+        raise Refused(
+            Code.INVALID,
+            f"invalid confirmations {cmd.confirmations} for search {cmd.search!r}: expected 0, or at least 2 if the "
+            "search has an evaluation template",
+        )
+    spec = StartSearch(*(getattr(cmd, name) for name in StartSearch.__struct_fields__))
+    return start(txn, spec, cmd.names, cmd.confirmations)
+
+
+def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations: int = 0) -> dict[str, object]:
     existing = txn.searches.get(cmd.search)
     if existing is not None:
-        if existing.spec == cmd:
+        # A search that started below feature level 4 has no confirmations, although the same request now has.
+        if (existing.spec, existing.names or (), existing.confirmations or confirmations) == (
+            cmd,
+            names,
+            confirmations,
+        ):
             return {"search": cmd.search, "status": existing.status, "repeat": True}
         raise Refused(
             Code.CONFLICT, f"search {cmd.search!r} already exists with different parameters; choose another ID"
         )
-    for problem in search_spec_errors(cmd):
+    for problem in search_spec_errors(cmd, names):
         raise Refused(Code.INVALID, f"search {cmd.search!r}: {problem}")
     template = cmd.evaluation.template if cmd.evaluation else ""
     if template and txn.state.template(template) is None:
         raise Refused(Code.INVALID, f"setting template/{template} does not exist; add it or specify another template")
-    txn.searches.put(cmd.search, Search(cmd, SearchStatus.RUNNING, txn.next_seq(), txn.now_ms))
+    search = Search(
+        cmd,
+        SearchStatus.RUNNING,
+        txn.next_seq(),
+        txn.now_ms,
+        names=names or UNSET,
+        confirmations=confirmations or UNSET,
+    )
+    txn.searches.put(cmd.search, search)
     txn.emit("SearchStarted", cmd.search)
     return {"search": cmd.search, "status": SearchStatus.RUNNING}
 
 
-def search_spec_errors(cmd: StartSearch) -> Iterator[str]:
+def search_spec_errors(cmd: StartSearch, names: tuple[str, ...] = ()) -> Iterator[str]:
     """Yield an error message for each problem in a search definition."""
-    names = [dimension.name for dimension in cmd.space]
+    names = names or tuple(dimension.name for dimension in cmd.space)
     if len(set(names)) < len(names):
         yield "two parameters have the same name"
-    for dimension in cmd.space:
+    for name, dimension in zip(names, cmd.space, strict=True):
         if problem := validate_dimension(dimension):
-            yield f"parameter {dimension.name!r} {problem}"
+            yield f"parameter {name!r} {problem}"
     if cmd.evaluation is not None and not cmd.measure:
         yield "measure must name the evaluation count or metric to optimize"
     if 0 < cmd.population < MIN_POPULATION:
@@ -170,9 +214,17 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     return {"search": cmd.search, "best": best.value}
 
 
-def parameters_by_name(search: StartSearch, candidate: tuple[str, ...]) -> dict[str, str]:
+def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
+    """Record the values of the new evaluations of the best candidate."""
+    search = _require_running(txn, cmd.search)
+    if not search.confirmations or search.best is None or search.confirmed_values is not UNSET:
+        raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
+    txn.searches.change(cmd.search, confirmed_values=cmd.values)
+
+
+def parameters_by_name(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:
     """Return a candidate's parameter values, keyed by parameter name."""
-    return dict(zip((dimension.name for dimension in search.space), candidate, strict=True))
+    return dict(zip(search.names or (dimension.name for dimension in search.spec.space), candidate, strict=True))
 
 
 def is_better(spec: StartSearch, value: str, than: str) -> bool:
@@ -199,7 +251,8 @@ def end_search(txn: Txn, cmd: EndSearch) -> str:
 
 
 def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
-    for candidate in range(len(search.values)):
-        item = txn.work.get(evaluation_name(search.spec.search, search.generation, candidate))
+    names = [evaluation_name(search.spec.search, search.generation, number) for number in range(len(search.values))]
+    for name in (*names, *confirmation_names(search)):
+        item = txn.work.get(name)
         if item is not None and item.status in OPEN_WORK:
             work_queue.cancel_work_item(txn, CancelWork(work=item.work, reason=reason))

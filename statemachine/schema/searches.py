@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.searches import StartSearch
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import TextEnum
 
 
@@ -45,3 +48,9 @@ class Search(Struct, frozen=True, gc=False):
     finished_at_ms: int = 0
     #: Why the search finished, or the error of the last failed evaluation.
     reason: str = ""
+    #: The parameter names, if they replace the names in `spec.space`.
+    names: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
+    #: Number of new evaluations of the best candidate before the search completes. Unset if there are none.
+    confirmations: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    #: The values of those evaluations. Unset until all of them have finished.
+    confirmed_values: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET

@@ -72,7 +72,14 @@ from statemachine.commands.peers import (
 )
 from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, Round, StartPopulation
-from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import (
+    BeginGeneration,
+    ConfirmSearch,
+    EndSearch,
+    StartSearch,
+    StartSearch2,
+    TellCandidate,
+)
 from statemachine.commands.tokens import (
     CreateEphemeralJoinToken,
     CreateToken,
@@ -415,6 +422,12 @@ def _plans(state: State, rng: random.Random) -> Iterator[Command]:
 def _searches(state: State, rng: random.Random) -> Iterator[Command]:
     name = f"search{rng.randrange(9)}"
     row = state.searches.get(name)
+    if state.cluster.feature_level >= 4:
+        space = (Dimension("x", "0", "1"),)
+        yield StartSearch2(f"{name}b", space, item("w", "search"), "loss", names=("Skill Level",), confirmations=2)
+        yield BeginGeneration(f"{name}b", 1, (("0.5",),), "state")
+        yield TellCandidate(f"{name}b", 1, 0, "1")
+        yield ConfirmSearch(f"{name}b", ("2", "3"))
     if row is None:
         yield StartSearch(name, (Dimension("x", "0", "1"),), item("w", "search"), "loss", patience=3)
         return

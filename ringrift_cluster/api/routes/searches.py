@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
+from statistics import fmean, stdev
 from typing import Any
 
 import msgspec
 from fastapi import APIRouter
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
@@ -18,6 +20,7 @@ from ringrift_cluster.api.reads import paginate, read_state, unknown_config_erro
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command, new_resource_id
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
+from ringrift_cluster.controllers.experiments.comparison import t_quantile
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
 from ringrift_cluster.controllers.experiments.searches import SCORE, evaluation_params, weights_export_item_name
 from ringrift_cluster.protocol.base import Outcome, build_response, param_to_string
@@ -26,6 +29,7 @@ from ringrift_cluster.protocol.ranges import range_to_dimension
 from ringrift_cluster.protocol.searches import (
     Best,
     Candidate,
+    Estimate,
     SearchApply,
     SearchCancel,
     SearchFilter,
@@ -34,17 +38,22 @@ from ringrift_cluster.protocol.searches import (
     SearchStart,
     SearchState,
 )
+from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
 from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
-from statemachine.types import Dimension
+from statemachine.types import Dimension, NamePart
 
 router = APIRouter(tags=["searches"], route_class=ApiRoute)
+
+DEFAULT_CONFIRMATIONS = 8
+#: The error rate of an estimate's confidence interval.
+ESTIMATE_ERROR = 0.05
 
 
 def _build_evaluation_item(body: SearchStart, name: str) -> AddWork | None:
@@ -87,7 +96,23 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         seed=body.seed,
     )
     await _check_evaluation(call, command)
-    return await commit_command(call, command)
+    confirmations = body.confirmations
+    if confirmations is msgspec.UNSET:
+        level = await read_state(call, lambda state: state.cluster.feature_level)
+        # The A/B test that follows a heuristic search already measures the best weights with new games.
+        confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= FEATURE_LEVELS[StartSearch2] else 0
+    return await commit_command(call, _with_options(command, confirmations))
+
+
+def _with_options(command: StartSearch, confirmations: int) -> StartSearch:
+    """Return version 2 of the command if the search has confirmations, or names that a `Dimension` cannot store."""
+    names = tuple(dimension.name for dimension in command.space)
+    try:
+        msgspec.convert(names, tuple[NamePart, ...])
+    except msgspec.ValidationError:
+        space = tuple(replace(dimension, name=f"p{number}") for number, dimension in enumerate(command.space))
+        return StartSearch2(**{**asdict(command), "space": space}, names=names, confirmations=confirmations)
+    return StartSearch2(**asdict(command), confirmations=confirmations) if confirmations else command
 
 
 def _heuristic_tuning_setup(
@@ -133,6 +158,16 @@ def _abtest_id(state: State, search: Search) -> str:
     return heuristics.weights_test_name(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
+def _estimate(search: Search) -> Estimate | None:
+    """Return the mean of the confirmations and its confidence interval from Student's t distribution."""
+    values = [float(value) for value in search.confirmed_values or ()]
+    if len(values) < 2:
+        return None
+    mean = fmean(values)
+    half_width = t_quantile(ESTIMATE_ERROR, len(values) - 1) * stdev(values) / math.sqrt(len(values))
+    return Estimate(mean, mean - half_width, mean + half_width, len(values))
+
+
 def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
     """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
@@ -140,7 +175,7 @@ def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
     candidates = [
         Candidate(
             number,
-            parameters_by_name(search, parameters),
+            parameters_by_name(row, parameters),
             float(value) if value not in ("", FAILED) else None,
             "told" if value not in ("", FAILED) else value or unreported_status,
             evaluation_name(search.search, row.generation, number) if search.evaluation else "",
@@ -153,11 +188,13 @@ def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
         row,
         search,
         search_id=search.search,
-        best=Best(float(best.value), parameters_by_name(search, best.candidate), best.generation, best.source)
+        best=Best(float(best.value), parameters_by_name(row, best.candidate), best.generation, best.source)
         if best
         else None,
         candidates=candidates,
         test_id=test_id,
+        estimate=_estimate(row),
+        confirmations=row.confirmations or 0,
     )
 
 
@@ -233,6 +270,6 @@ def _build_apply_best_command(state: State, body: SearchApply) -> ChangeSetting:
         target = target.setdefault(key, {}) if isinstance(target, dict) else None
     if not isinstance(target, dict):
         raise Problem(Code.INVALID, f"setting {body.setting!r} has no object at {body.path!r}")
-    target |= parameters_by_name(search.spec, search.best.candidate)
+    target |= parameters_by_name(search, search.best.candidate)
     text = msgspec.json.encode(value).decode()
     return ChangeSetting(body.setting, text, expected_version=setting.version, by=f"search {body.search_id}")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
@@ -24,7 +26,7 @@ from ringrift_cluster.cli.render.output import format_start_result, outcome_rend
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.decoding import convert_string_values, normalize_json
 from ringrift_cluster.protocol.ranges import parse_range
-from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart, SearchState
+from ringrift_cluster.protocol.searches import Estimate, Range, SearchFilter, SearchReport, SearchStart, SearchState
 from ringrift_cluster.protocol.work import NewWork
 
 app = Group(help="Optimize the parameters of a program with CMA-ES.")
@@ -84,6 +86,14 @@ def start(
     target: Annotated[
         float | None, Option(parser=parse_numeric_argument, help="Stop when a candidate reaches this value.")
     ] = None,
+    confirmations: Annotated[
+        int | None,
+        Option(
+            help="Number of new evaluations of the best parameters, which give an unbiased estimate of their value. "
+            "Default: 8 with --template. Use 0 if evaluations are deterministic.",
+            min=0,
+        ),
+    ] = None,
     search_id: Annotated[
         str | None, Option("--id", help="Search ID. Repeating a search with the same ID has no effect.")
     ] = None,
@@ -123,6 +133,8 @@ def start(
             patience=patience,
             target=target,
         )
+    if confirmations is not None:
+        request = replace(request, confirmations=confirmations)
     outcome = call.client.search_start(request)
     name, status = outcome.result["search"], outcome.result["status"]
     call.emit(outcome, lambda _: format_start_result(name, status, "", f"search show {name}"))
@@ -131,11 +143,15 @@ def start(
 @app.command("list")
 def listing(call: CliContext, limit: Limit = 50) -> None:
     """List searches, newest first."""
-    columns = "search=search_id status when:ago generation evaluations failed=failures best parameters reason"
+    columns = (
+        "search=search_id status when:ago generation evaluations failed=failures estimate best_evaluation parameters "
+        "reason"
+    )
     cells: Cells = {
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "generation": lambda row: f"{row.generation}/{row.generations}",
-        "best": lambda row: row.best and row.best.fitness,
+        "estimate": lambda row: row.estimate and _format_estimate(row.estimate),
+        "best_evaluation": lambda row: row.best and row.best.fitness,
         "parameters": lambda row: row.best and row.best.params,
     }
     call.emit_list(call.client.searches(SearchFilter(limit=limit)), columns, cells)
@@ -154,6 +170,10 @@ def show(
     call.emit(call.client.searches(SearchFilter(search_id=name)).searches[0], _format_search_details)
 
 
+def _format_estimate(estimate: Estimate) -> str:
+    return f"{estimate.fitness:.6g} ± {estimate.high - estimate.fitness:.2g}"
+
+
 def _format_search_details(row: SearchState) -> Iterable[Printable]:
     failed = f", {row.failures} failed" if row.failures else ""
     yield (
@@ -163,7 +183,15 @@ def _format_search_details(row: SearchState) -> Iterable[Printable]:
     if row.reason:
         yield row.reason
     if row.best:
-        yield f"best {row.best.fitness!r} in generation {row.best.generation}, from {row.best.source or 'a report'}:"
+        if row.estimate:
+            basis = f"95 % confidence interval from {row.estimate.evaluations} new evaluations"
+            yield f"estimated value of the best parameters: {_format_estimate(row.estimate)} ({basis})"
+        elif row.confirmations and row.status == "running":
+            yield f"the search will end with {row.confirmations} new evaluations of the best parameters"
+        elif row.confirmations and row.status == "completed":
+            yield "no estimate: fewer than two new evaluations of the best parameters succeeded"
+        origin = f"generation {row.best.generation}, from {row.best.source or 'a report'}"
+        yield f"best single evaluation, too optimistic if results are noisy: {row.best.fitness!r} ({origin})"
         yield Table(["parameter", "value"], row.best.params.items())
     if row.test_id:
         yield f"to see whether self-play uses these parameters: ringrift-node abtest show {row.test_id}"

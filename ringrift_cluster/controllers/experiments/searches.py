@@ -22,9 +22,9 @@ from executors.text import numbers
 from ringrift_cluster.controllers.work_defaults import apply_work_defaults
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
-from statemachine.experiments.searches import FAILED, evaluation_name, is_better, parameters_by_name
+from statemachine.experiments.searches import FAILED, confirmation_names, evaluation_name, is_better, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -65,14 +65,16 @@ def run_searches(state: State) -> list[Command]:
 
 
 def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
-    """End a search. A search for heuristic weights first writes its best candidate to a file for testing."""
+    """End a search after its confirmations. A heuristic search first writes its best candidate to a file."""
+    if status is SearchStatus.COMPLETED and is_confirmation_due(search):
+        return _confirm_best_candidate(state, search)
     evaluation = search.spec.evaluation
     if search.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
         return [_end_search_command(search, status, reason)]
     name = weights_export_item_name(search.spec.search)
     item = state.work.get(name)
     if item is None:
-        text = heuristic_weights.encode_weights(parameters_by_name(search.spec, search.best.candidate))
+        text = heuristic_weights.encode_weights(parameters_by_name(search, search.best.candidate))
         params = {heuristic_weights.FILE: text}
         return [AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)]
     if item.status in OPEN_WORK:
@@ -80,6 +82,31 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     if item.status is not WorkStatus.COMPLETED:
         return [_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
     return [_end_search_command(search, status, reason)]
+
+
+def is_confirmation_due(search: Search) -> bool:
+    """Return whether the search has a best candidate that it must evaluate again before it completes."""
+    return bool(search.confirmations) and search.best is not None and search.confirmed_values is msgspec.UNSET
+
+
+def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
+    """Queue new evaluations of the best candidate, and record their values when all have finished."""
+    assert search.best is not None
+    names = confirmation_names(search)
+    if missing_names := [name for name in names if name not in state.work]:
+        return [_build_evaluation(state, search, name, search.best.candidate) for name in missing_names]
+    items = [state.work[name] for name in names]
+    if any(item.status in OPEN_WORK for item in items):
+        return []
+    values = (measured_value(item, search.spec.measure)[0] for item in items)
+    return [ConfirmSearch(search.spec.search, tuple(filter(None, values)))]
+
+
+def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[str, ...]) -> Command:
+    evaluation = search.spec.evaluation
+    assert evaluation is not None
+    params = evaluation_params(evaluation, parameters_by_name(search, candidate))
+    return apply_work_defaults(state, replace(evaluation, work=name, params=params))
 
 
 def weights_export_item_name(search: str) -> str:
@@ -107,8 +134,7 @@ def _evaluate_candidates(state: State, progress: Search) -> list[Command]:
         name = evaluation_name(search.search, progress.generation, number)
         item = state.work.get(name)
         if item is None:
-            params = evaluation_params(search.evaluation, parameters_by_name(search, progress.candidates[number]))
-            commands.append(apply_work_defaults(state, replace(search.evaluation, work=name, params=params)))
+            commands.append(_build_evaluation(state, progress, name, progress.candidates[number]))
         elif item.status not in OPEN_WORK:
             value, failure = measured_value(item, search.measure)
             commands.append(TellCandidate(search.search, progress.generation, number, value, failure, source=name))

@@ -128,7 +128,8 @@ def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
 @pytest.mark.parametrize(
     ("template", "problem"),
     [
-        (Template(argv=("p", "{a b}")), "{a b}"),
+        (Template(argv=("p", "{print $1}")), "{print $1}"),
+        (Template(argv=("p", "{ a }")), "{ a }"),
         (Template(argv=("p", "{")), "'{'"),
         (Template(argv=(" ",)), "argv[0]"),
         (Template(argv=("p",), env={"A=B": "x"}), "'A=B'"),

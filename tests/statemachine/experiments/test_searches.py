@@ -7,6 +7,7 @@ import pytest
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.errors import Code
 from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
+from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
 from tests.support.state_machine import Cluster, bound, completed, given, item, node, pairs, template
 
@@ -145,4 +146,7 @@ def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: Cluster):
 
 
 def test_a_candidate_has_its_parameters_by_name() -> None:
-    assert parameters_by_name(search(), ("0.1", "a")) == {"rate": "0.1", "engine": "a"}
+    assert parameters_by_name(Search(search(), SearchStatus.RUNNING, 1, 0), ("0.1", "a")) == {
+        "rate": "0.1",
+        "engine": "a",
+    }

@@ -1,4 +1,4 @@
-"""One-sided A/B tests, LLR histories and cancelled gauntlets, through the command line and the API."""
+"""One-sided A/B tests, LLR histories, cancelled gauntlets and search estimates, through the command line."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.plans import RecordMeeting
+from statemachine.commands.searches import BeginGeneration, ConfirmSearch, TellCandidate
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import MatchResult, PeerFacts, Tally
 from tests.support.feeding import Voter
@@ -108,3 +109,16 @@ def test_clamped_elo_values_are_printed_as_open_intervals() -> None:
     assert (format_elo(0.44, -1.3, 2.2), format_elo(56.1, 14, 98)) == ("+0.4", "+56")
     assert format_elo_interval(712.2, 1999.9999) == "+712 or more"
     assert format_elo_interval(-2000, -712.2) == "-712 or less"
+
+
+def test_a_search_takes_names_with_spaces_and_shows_its_estimate(cli: Any, voter: Voter) -> None:
+    cli("settings", "set", "template/probe", '{"argv": ["probe", "{Skill Level}"]}')
+    cli("search", "start", "--space", "Skill Level=0..20,integer", "--template", "probe", "--measure", "x", "--id", "s")
+    voter.run(
+        BeginGeneration("s", 1, (("7",),), ""), TellCandidate("s", 1, 0, "1"), ConfirmSearch("s", ("2", "3", "4"))
+    )
+    search = json.loads(cli("search", "show", "--json"))
+    assert (search["confirmations"], search["best"]["params"]) == (8, {"Skill Level": "7"})
+    assert "3 ± 2.5" in cli("search", "show")
+    cli("search", "apply", "s", "template/probe")
+    assert voter.machine.state.template("probe").defaults == {"Skill Level": "7"}

@@ -1,0 +1,46 @@
+"""Searches whose parameter names contain spaces, and whose best candidate is evaluated again."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch2, TellCandidate
+from statemachine.errors import Code
+from statemachine.experiments.searches import confirmation_names, parameters_by_name
+from statemachine.types import Dimension
+from tests.support.state_machine import given, item, template
+
+START = StartSearch2(
+    "s", (Dimension("p0", "0", "20"),), item("w", "search"), "loss", names=("Skill Level",), confirmations=2
+)
+RESULT = (BeginGeneration("s", 1, (("7",),), "state"), TellCandidate("s", 1, 0, "1"))
+
+
+def test_invalid_options_are_refused_and_a_repeat_must_have_the_same_options():
+    cluster = given(RaiseFeatureLevel(4), template())
+    cluster.refuses(replace(START, names=("a", "b")), Code.INVALID, 2, 1)
+    cluster.refuses(replace(START, confirmations=1), Code.INVALID, "confirmations")
+    cluster.refuses(replace(START, evaluation=None), Code.INVALID, "confirmations")
+    cluster.refuses(replace(START, space=(Dimension("p0", "1", "0"),)), Code.INVALID, "'Skill Level'")
+    cluster.do(START)
+    assert cluster.do(START)["repeat"]
+    cluster.refuses(replace(START, names=("Move Overhead",)), Code.CONFLICT)
+    cluster.refuses(replace(START, confirmations=3), Code.CONFLICT)
+
+
+def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged():
+    cluster = given(RaiseFeatureLevel(4), template(), START)
+    cluster.refuses(ConfirmSearch("s", ("0", "3")), Code.CONFLICT)
+    cluster.do(*RESULT, ConfirmSearch("s", ("0", "3")))
+    cluster.refuses(ConfirmSearch("s", ("4", "5")), Code.CONFLICT)
+    search = cluster.restored().state.searches["s"]
+    assert (search.best.value, search.confirmed_values) == ("1", ("0", "3"))
+    assert parameters_by_name(search, search.best.candidate) == {"Skill Level": "7"}
+
+
+def test_cancelling_a_search_cancels_its_confirmations():
+    cluster = given(RaiseFeatureLevel(4), template(), START, *RESULT)
+    names = confirmation_names(cluster.state.searches["s"])
+    cluster.do(*(item(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
+    assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]
