@@ -17,11 +17,11 @@ from statemachine.types import GauntletId, Id
 class Thoroughness(StrEnum):
     """The number of games in a manually started gauntlet. More games detect smaller Elo differences."""
 
-    #: 20 games. With the default bounds, 19 points accept the model (510 Elo stronger) and 3 reject it.
+    #: 20 games. This gives a rough Elo estimate, but rarely a decision.
     QUICK = "quick"
-    #: 50 games. With the default bounds, 35 points accept the model (150 Elo stronger) and 20 reject it.
+    #: 50 games. With the default bounds, 4 of 10 models that are 140 Elo stronger are accepted.
     STANDARD = "standard"
-    #: 100 games. With the default bounds, 63 points accept the model (90 Elo stronger) and 47 reject it.
+    #: 100 games. With the default bounds, 9 of 10 models that are 140 Elo stronger are accepted.
     THOROUGH = "thorough"
 
 

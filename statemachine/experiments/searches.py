@@ -31,7 +31,7 @@ from statemachine.commands.searches import (
 )
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.searches import Found, Search, SearchStatus
+from statemachine.schema.searches import Confirmation, Found, Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import Txn
 from statemachine.types import Dimension
@@ -51,9 +51,18 @@ def evaluation_name(search: str, generation: int, candidate: int) -> str:
     return f"search/{search}/{generation}/{candidate}"
 
 
+def confirmation_count(search: Search) -> int:
+    return search.confirmation.evaluations if search.confirmation else 0
+
+
+def is_confirmation_due(search: Search) -> bool:
+    """Return whether the search has a best candidate that it must evaluate again before it completes."""
+    return search.best is not None and search.confirmation is not UNSET and search.confirmation.values is None
+
+
 def confirmation_names(search: Search) -> list[str]:
     """Return the IDs of the work items that evaluate a search's best candidate again."""
-    return [f"search/{search.spec.search}/confirm/{number}" for number in range(search.confirmations or 0)]
+    return [f"search/{search.spec.search}/confirm/{number}" for number in range(confirmation_count(search))]
 
 
 def is_search_evaluation(txn: Txn, item: str) -> bool:
@@ -80,7 +89,7 @@ def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations
     existing = txn.searches.get(cmd.search)
     if existing is not None:
         # A search that started below feature level 4 has no confirmations, although the same request now has.
-        if (existing.spec, existing.names or (), existing.confirmations or confirmations) == (
+        if (existing.spec, existing.names or (), confirmation_count(existing) or confirmations) == (
             cmd,
             names,
             confirmations,
@@ -94,13 +103,14 @@ def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations
     template = cmd.evaluation.template if cmd.evaluation else ""
     if template and txn.state.template(template) is None:
         raise Refused(Code.INVALID, f"setting template/{template} does not exist; add it or specify another template")
+    confirmation = Confirmation(confirmations) if confirmations else UNSET
     search = Search(
         cmd,
         SearchStatus.RUNNING,
         txn.next_seq(),
         txn.now_ms,
         names=names or UNSET,
-        confirmations=confirmations or UNSET,
+        confirmation=confirmation,
     )
     txn.searches.put(cmd.search, search)
     txn.emit("SearchStarted", cmd.search)
@@ -217,9 +227,9 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
 def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
     """Record the values of the new evaluations of the best candidate."""
     search = _require_running(txn, cmd.search)
-    if not search.confirmations or search.best is None or search.confirmed_values is not UNSET:
+    if not is_confirmation_due(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
-    txn.searches.change(cmd.search, confirmed_values=cmd.values)
+    txn.searches.change(cmd.search, confirmation=Confirmation(confirmation_count(search), cmd.values))
 
 
 def parameters_by_name(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:

@@ -29,6 +29,14 @@ class Found(Struct, frozen=True, gc=False):
     source: str
 
 
+class Confirmation(Struct, frozen=True, gc=False):
+    """The new evaluations of the best candidate with which a search ends."""
+
+    evaluations: int
+    #: The values of the evaluations that succeeded. None until all evaluations have finished.
+    values: tuple[str, ...] | None = None
+
+
 class Search(Struct, frozen=True, gc=False):
     spec: StartSearch
     status: SearchStatus
@@ -50,7 +58,7 @@ class Search(Struct, frozen=True, gc=False):
     reason: str = ""
     #: The parameter names, if they replace the names in `spec.space`.
     names: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
-    #: Number of new evaluations of the best candidate before the search completes. Unset if there are none.
-    confirmations: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
-    #: The values of those evaluations. Unset until all of them have finished.
-    confirmed_values: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
+    #: Unset if the best candidate is not evaluated again.
+    confirmation: Annotated[Confirmation | UnsetType, SinceLevel(4)] = UNSET
+    # Do not add fields: msgpack encodes a map of 16 entries with a different header, so replicas of older releases
+    # would appear to diverge.

@@ -91,9 +91,8 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 
     Mode `quick` plays 20 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
 
-    With the default bounds, a candidate is accepted if it wins at least 19 games of 20, 35 of 50, or 63 of 100. It
-    is rejected if it wins at most 3, 20 or 47 games, respectively. Any score in between is `inconclusive`. These
-    figures assume independent games without draws, and feature level 4.
+    The match is `inconclusive` if its SPRT has not reached a bound by then. That is the usual result of mode `quick`,
+    which serves to estimate the Elo difference.
 
     A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
     nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at

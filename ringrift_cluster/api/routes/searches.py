@@ -44,7 +44,7 @@ from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2,
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
-from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
+from statemachine.experiments.searches import FAILED, confirmation_count, evaluation_name, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
 from statemachine.types import Dimension, NamePart
@@ -160,7 +160,7 @@ def _abtest_id(state: State, search: Search) -> str:
 
 def _estimate(search: Search) -> Estimate | None:
     """Return the mean of the confirmations and its confidence interval from Student's t distribution."""
-    values = [float(value) for value in search.confirmed_values or ()]
+    values = [float(value) for value in search.confirmation.values or ()] if search.confirmation else []
     if len(values) < 2:
         return None
     mean = fmean(values)
@@ -194,7 +194,7 @@ def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
         candidates=candidates,
         test_id=test_id,
         estimate=_estimate(row),
-        confirmations=row.confirmations or 0,
+        confirmations=confirmation_count(row),
     )
 
 

@@ -24,7 +24,14 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
-from statemachine.experiments.searches import FAILED, confirmation_names, evaluation_name, is_better, parameters_by_name
+from statemachine.experiments.searches import (
+    FAILED,
+    confirmation_names,
+    evaluation_name,
+    is_better,
+    is_confirmation_due,
+    parameters_by_name,
+)
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -82,11 +89,6 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     if item.status is not WorkStatus.COMPLETED:
         return [_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
     return [_end_search_command(search, status, reason)]
-
-
-def is_confirmation_due(search: Search) -> bool:
-    """Return whether the search has a best candidate that it must evaluate again before it completes."""
-    return bool(search.confirmations) and search.best is not None and search.confirmed_values is msgspec.UNSET
 
 
 def _confirm_best_candidate(state: State, search: Search) -> list[Command]:

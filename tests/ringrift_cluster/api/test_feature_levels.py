@@ -15,7 +15,7 @@ from statemachine.commands.models import RecordRating, RefuseModel
 from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.plans import ForfeitMatch, StartPlan
 from statemachine.commands.populations import EndRound
-from statemachine.commands.searches import BeginGeneration, StartSearch
+from statemachine.commands.searches import BeginGeneration, ConfirmSearch, StartSearch
 from statemachine.commands.work import AddWork2, AddWork3
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
@@ -71,6 +71,15 @@ async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx
 
 
 def test_every_gated_command_has_a_description() -> None:
-    of_the_leader = {ResumeGauntlet, RefuseModel, ForfeitMatch, BeginGeneration, EndRound, RecordRating, AddWork3}
+    of_the_leader = {
+        ConfirmSearch,
+        ResumeGauntlet,
+        RefuseModel,
+        ForfeitMatch,
+        BeginGeneration,
+        EndRound,
+        RecordRating,
+        AddWork3,
+    }
     of_agents = {ReportOrphans, ReportCheckpointProblem}
     assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}

@@ -35,7 +35,7 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
     cluster.do(*RESULT, ConfirmSearch("s", ("0", "3")))
     cluster.refuses(ConfirmSearch("s", ("4", "5")), Code.CONFLICT)
     search = cluster.restored().state.searches["s"]
-    assert (search.best.value, search.confirmed_values) == ("1", ("0", "3"))
+    assert (search.best.value, search.confirmation.values) == ("1", ("0", "3"))
     assert parameters_by_name(search, search.best.candidate) == {"Skill Level": "7"}
 
 
