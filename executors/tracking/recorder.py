@@ -54,7 +54,7 @@ READ_BYTES, MAX_BACKLOG_BYTES = 1024 * 1024, 8 * 1024 * 1024
 #: The maximum number of lines parsed from a source per poll.
 MAX_LINES_PER_POLL = 500
 #: The maximum number of records read from a trainer's event file per poll, and after the program has exited.
-MAX_EVENTS_PER_POLL, MAX_EVENTS_AT_EXIT = 10_000, 200_000
+MAX_EVENTS_PER_POLL, MAX_EVENTS_AT_EXIT = 20_000, 500_000
 #: The maximum length of a table's header line.
 HEADER_BYTES = 4096
 OUTPUT_LOGS = ("stdout.log", "stderr.log")
@@ -250,11 +250,11 @@ class LossRecorder:
         try:
             with (self._job_dir / source).open("rb") as file:
                 file.seek(self._state.read_to.get(source, 0))
-                points = tensorboard.read_loss_points(file, MAX_EVENTS_AT_EXIT if ended else MAX_EVENTS_PER_POLL)
+                records = tensorboard.read_loss_records(file, MAX_EVENTS_AT_EXIT if ended else MAX_EVENTS_PER_POLL)
                 self._state.read_to[source] = file.tell()
         except OSError:
             return
-        for point in points:
+        for point in tensorboard.decode_points(b"".join(_sample_by_kind(records, tensorboard.tag_of)))[0]:
             values = {
                 curve_names.with_split(curve_names.normalize_name(tag), split): value
                 for tag, value in point.values.items()
@@ -368,12 +368,16 @@ def _parse_table_rows(header: str, lines: Sequence[str]) -> Iterator[dict[str, s
 
 
 def _sample_lines(lines: Sequence[str]) -> Sequence[str]:
-    """Sample each kind of line separately, so that rare lines such as validation results are kept."""
+    return _sample_by_kind(lines, lambda line: _VARYING_TEXT.sub("#", line))
+
+
+def _sample_by_kind(lines: Sequence[T], kind_of: Callable[[T], object]) -> Sequence[T]:
+    """Sample each kind of line or record separately, so that rare ones such as validation results are kept."""
     if len(lines) <= MAX_LINES_PER_POLL:
         return lines
-    kinds: dict[str, list[int]] = {}
+    kinds: dict[object, list[int]] = {}
     for number, line in enumerate(lines):
-        kinds.setdefault(_VARYING_TEXT.sub("#", line), []).append(number)
+        kinds.setdefault(kind_of(line), []).append(number)
     share = max(MAX_LINES_PER_POLL // len(kinds), 1)
     sample = sorted(number for numbers in kinds.values() for number in _sample_evenly(numbers, share))
     return [lines[number] for number in _sample_evenly(sample, MAX_LINES_PER_POLL)]

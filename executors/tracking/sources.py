@@ -16,7 +16,7 @@ MAX_FILES = 16
 #: The maximum number of directory entries examined in each of the searched directories, including subdirectories.
 MAX_ENTRIES = 2_000
 #: The directories of a job that are searched completely.
-OUTPUT_DIRECTORIES = ("out", "checkpoint", "state")
+OUTPUT_DIRECTORIES = ("out", "checkpoint", "inputs/state")
 #: A working directory can hold a whole source tree, so only the subdirectories that trainers commonly use are searched.
 _LOG_DIRECTORY = re.compile(r"runs|.*logs?|tb|tensorboard|outputs?|results|.*trainer.*", re.IGNORECASE)
 _METRICS_NAME = re.compile(r"tfevents|metric|loss|history|(?<![a-z])logs?(?![a-z])", re.IGNORECASE)

@@ -27,6 +27,8 @@ _HEAD = struct.Struct("<QI")
 _CHECK = struct.Struct("<I")
 #: Matches a possible record length field, which is two arbitrary bytes followed by six zero bytes.
 _LENGTH = re.compile(rb"(?=(..\0\0\0\0\0\0))", re.DOTALL)
+#: Matches the field headers of a summary, its first value and that value's tag, and captures the length of the tag.
+_FIRST_TAG = re.compile(rb"\*[\x80-\xff]?.\n[\x80-\xff]?.\n(.)", re.DOTALL)
 _MASK = 0xA282EAD8
 #: Protocol buffer wire types.
 _VARINT, _DOUBLE, _BYTES, _FLOAT = 0, 1, 2, 5
@@ -68,28 +70,32 @@ def decode_points(data: bytes) -> tuple[list[ScalarPoint], int]:
     return points, end
 
 
-def read_loss_points(file: BinaryIO, max_records: int) -> list[ScalarPoint]:
-    """Read the points that mention a loss from a trainer's event file, starting at the current position.
+def read_loss_records(file: BinaryIO, max_records: int) -> list[bytes]:
+    """Read the records that mention a loss from a trainer's event file, starting at the current position.
 
-    The file is left at the first unread record. Large records, such as images, are skipped without reading them.
+    The file is left at the first unread record. Large records, such as images, are skipped without reading them. The
+    records are neither verified nor decoded, which takes far longer; pass a sample of them to `decode_points`.
     """
-    points, offset, size = [], file.tell(), os.fstat(file.fileno()).st_size
+    records, offset, size = [], file.tell(), os.fstat(file.fileno()).st_size
     for _ in range(max_records):
         head = file.read(_HEAD.size)
         if len(head) < _HEAD.size:
             break
-        length, length_checksum = _HEAD.unpack(head)
+        length, _ = _HEAD.unpack(head)
         end = offset + _HEAD.size + length + _CHECK.size
-        if end > size or masked_crc32c(head[:8]) != length_checksum:
+        if end > size:
             break
-        data = file.read(length + _CHECK.size) if length <= MAX_RECORD_BYTES else b""
-        record = data[:length]
-        is_valid_loss = b"loss" in record.lower() and _CHECK.pack(masked_crc32c(record)) == data[length:]
-        if is_valid_loss and (point := _decode_point(record)) is not None:
-            points.append(point)
+        if length <= MAX_RECORD_BYTES and b"loss" in (data := file.read(length + _CHECK.size)).lower():
+            records.append(head + data)
         offset = file.seek(end)
     file.seek(offset)
-    return points
+    return records
+
+
+def tag_of(record: bytes) -> bytes:
+    """Return the tag of a record's first value without decoding the record, or b"" if it is not recognized."""
+    match = _FIRST_TAG.search(record, _HEAD.size)
+    return record[match.end() : match.end() + match[1][0]] if match else b""
 
 
 def repair_file(path: Path) -> bool:

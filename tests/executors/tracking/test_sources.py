@@ -92,10 +92,12 @@ def test_event_file_that_is_flushed_late_replaces_the_printed_curve(job: Job) ->
 
 
 def test_files_of_earlier_runs_and_inputs_are_ignored(job: Job) -> None:
-    for name in ("tree/runs/old.csv", "checkpoint/old.csv", "order.json", "inputs/games.csv"):
+    for name in ("tree/runs/old.csv", "checkpoint/old.csv", "order.json", "inputs/games.csv", "inputs/state/log.csv"):
         job.write(name, "step,loss\n1,0.5\n")
-        os.utime(job.folder / name, (2000, 2000) if name.startswith("inputs") else (1000, 1000))
+        os.utime(job.folder / name, (2000, 2000) if name == "inputs/games.csv" else (1000, 1000))
     assert job.curves() == {}
+    job.write("inputs/state/log.csv", "2,0.25\n")
+    assert job.curves() == {"loss": [(1, 0.5), (2, 0.25)]}
 
 
 @pytest.mark.parametrize(
@@ -119,6 +121,12 @@ def test_printed_table_is_one_report(job: Job) -> None:
     rows = {"time/": "", "   iterations": 7, "train/": "", "   loss": 0.5, "   value_loss": 1.5}
     job.write("stdout.log", "".join(f"| {name:<20} | {value:<8} |\n" for name, value in rows.items()) + "-----\n")
     assert job.curves() == {"loss": [(7, 0.5)], "value_loss": [(7, 1.5)]}
+
+
+def test_rare_validation_events_survive_sampling(job: Job) -> None:
+    job.write("out/events.out.tfevents.1", events("val_loss", 0.75) + events("loss", *[0.5] * 1200))
+    curves = job.curves()
+    assert (curves["val_loss"], curves["loss"][-1]) == ([(1, 0.75)], (1200, 0.5))
 
 
 def test_rare_validation_rows_survive_sampling(job: Job) -> None:
