@@ -19,7 +19,7 @@ from statemachine.settings.templates import OutputRule
 #: Number of bytes to read from the start of a file to detect its format.
 HEAD_BYTES = 4096
 JSON_SUFFIXES = (".jsonl", ".ndjson", ".json")
-#: Text formats that have no header, so that files can be joined, or split between two games.
+#: Text formats that have no header, so that a file can be split between two games.
 STREAM_SUFFIXES = (".jsonl", ".ndjson", ".pgn", ".sgf", ".sgfs", ".epd", ".txt")
 COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst")
 _DECOMPRESSORS: dict[bytes, Callable[[Path], BufferedIOBase]] = {

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shutil
 import sqlite3
 import zipfile
@@ -42,6 +43,7 @@ SKIP_OTHER_CONFIG, SKIP_DUPLICATE, SKIP_NO_MOVES, SKIP_UNREADABLE = (
 SKIP_IMPORTED = "already added"
 #: Location of a game's moves in RingRift databases and JSON Lines files.
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
+_PGN_TAG_LINE = re.compile(rb'\W{0,8}\[\w+ "[^"\n]*"\]\r?\n')
 _ONE_GAME_PER_LINE = "write one game per line, for example with `jq -c '.[]'` for an array or `jq -c .` for objects"
 
 
@@ -84,7 +86,7 @@ def read(
     rules = [rule for rule in rules if rule.kind == "games"]
     try:
         formats.check_size(path.stat().st_size, max_bytes)
-        if not any(_has_compressed_format(path, rule) for rule in rules):
+        if not _may_be_compressed_by_selfplay(path, rules, declared_games):
             path = formats.decompress(path, formats.read_head(path), folder, max_bytes)
         head = formats.read_head(path)
         if problem := formats.content_problem(head):
@@ -109,10 +111,12 @@ def read(
     return GameFile(result.path, result.games, result.left_out, name)
 
 
-def _has_compressed_format(path: Path, rule: OutputRule) -> bool:
-    """Return whether the self-play program writes compressed files like this one, which must stay compressed."""
-    suffix = path.suffix.lower()
-    return suffix in formats.COMPRESSED_SUFFIXES and formats.rule_suffix(rule) in (suffix, "") and not rule.count
+def _may_be_compressed_by_selfplay(path: Path, rules: Sequence[OutputRule], declared_games: int) -> bool:
+    """Return whether compression may be part of the config's format, in which case the file must stay compressed."""
+    if not rules:
+        return declared_games > 0
+    opaque_rules = (rule for rule in rules if not rule.count and formats.rule_format(rule) is None)
+    return any(path.name.lower().endswith(formats.rule_suffix(rule)) for rule in opaque_rules)
 
 
 def _select_output_rule(
@@ -126,7 +130,9 @@ def _select_output_rule(
     if not rules or (is_ringrift and file_format in (Format.SQLITE, Format.JSON)):
         return None
     patterns = " or ".join(rule.glob for rule in rules)
-    raise GameImportError(f"the file contains {file_format}, but the config's games are {patterns} files; convert it")
+    raise GameImportError(
+        f"the config's games are {patterns} files, and this file ({file_format}) has another format or extension"
+    )
 
 
 def _count_method(rule: OutputRule | None) -> str:
@@ -151,9 +157,14 @@ def _read_flat_file(
 ) -> GameFile:
     """Count the games in any file other than a database."""
     method, copy = _count_method(rule), folder / path.name
-    if method == "lines":
-        is_json = rule is not None and (formats.rule_format(rule) is Format.JSON or bool(rule.distinct))
-        return _read_lines(path, config, rule.distinct if rule else "", seen, copy, declared_games, is_json=is_json)
+    if rule is not None and method == "lines":
+        if not _PGN_TAG_LINE.match(formats.read_head(path)):
+            is_json = bool(rule.distinct) or formats.rule_format(rule) is Format.JSON
+            is_json = is_json or path.suffix.lower() in formats.JSON_SUFFIXES
+            return _read_lines(path, config, rule.distinct, seen, copy, declared_games, is_json=is_json)
+        if formats.rule_suffix(rule) != ".pgn":
+            raise GameImportError("the file is PGN, but the config's files have one game per line")
+        method = ""
     if method:
         return GameFile(path, file_counts.count_records(path, method), {})
     if file_format is Format.ZIP and (shard_info := inspect_npz_shard(path)):

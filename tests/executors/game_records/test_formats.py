@@ -96,11 +96,12 @@ def test_other_formats_are_rejected(tmp_path: Path, name: str, content: bytes, d
     ("rule", "name", "content", "stored"),
     [
         (PGN, "a.pgn", PGN_GAME, PGN_GAME),
+        (OutputRule("*.bin", "games"), "a.bin", gzip.compress(b"x", mtime=0), gzip.compress(b"x", mtime=0)),
         (PGN, "a.pgn.gz", gzip.compress(PGN_GAME), PGN_GAME),
         (OutputRule("*.pgn.gz", "games"), "a.pgn.gz", gzip.compress(b"x", mtime=0), gzip.compress(b"x", mtime=0)),
         (OutputRule("*.jsonl", "games", count="lines", unit="positions"), "a.jsonl", b'{"x": 1}\n{"x', b'{"x": 1}\n'),
     ],
-    ids=range(4),
+    ids=range(5),
 )
 def test_declared_count_applies_to_uncountable_files(
     tmp_path: Path, rule: OutputRule, name: str, content: bytes, stored: bytes
@@ -109,6 +110,14 @@ def test_declared_count_applies_to_uncountable_files(
         Config(tmp_path, rule).add(name, content)
     file = Config(tmp_path, rule).add(name, declared_games=5)
     assert (file.games, file.path.read_bytes()) == (5, stored)
+
+
+def test_rule_that_matches_any_name_still_checks_the_format(tmp_path: Path) -> None:
+    config = Config(tmp_path, OutputRule("*", "games", count="lines", unit="games"))
+    assert config.add("a.jsonl", lines(2) + b'{"mo').games == 2
+    for name, content in (("a.pgn", PGN_GAME), ("a.json", json.dumps(GAMES, indent=1).encode()), ("a.bin", b"\n\0\0")):
+        with pytest.raises(GameImportError):
+            config.add(name, content)
 
 
 def test_declared_count_must_agree_with_the_actual_count(tmp_path: Path) -> None:
