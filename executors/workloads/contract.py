@@ -46,6 +46,13 @@ class Arguments(argparse.ArgumentParser):
         self.add_argument("--threads", type=whole(1), default=1, help="number of CPU threads for the neural network")
         self.add_argument("--device", choices=("auto", "cpu", "cuda"), default="auto")
 
+    def add_game(self) -> None:
+        """Add the arguments that select the game."""
+        self.add_argument("--config", required=True, help="game config, such as connect4_2p")
+        self.add_argument(
+            "--openspiel", default="", help="OpenSpiel game that the config plays, such as 'hex(board_size=7)'"
+        )
+
     def error(self, message: str) -> NoReturn:
         print(f"{self.prog}: {message}; run with --help to list the arguments.", file=sys.stderr)
         raise SystemExit(EXIT_USAGE)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar, cast
 
 import numpy as np
 
 from executors.engines.names import BASELINES, ENGINES
-from executors.workloads.games.base import Array, Game, S, State
+from executors.workloads.contract import WorkloadError
+from executors.workloads.games.base import Array, Game, LineGame, S, State
 from executors.workloads.search import Evaluator, GumbelSearch, Network, softmax
 
 NAMES = (*BASELINES, *ENGINES)
@@ -84,6 +85,8 @@ class Heuristic(Generic[S]):
     """An engine that wins immediately if possible, avoids immediate losses, and otherwise samples by weight."""
 
     def __init__(self, game: Game[S], generator: np.random.Generator, weights: Weights = Weights()) -> None:
+        if weights != Weights() and not isinstance(game, LineGame):
+            raise WorkloadError(f"Heuristic weights exist only for the built-in games, not for {game.openspiel}.")
         self.game = game
         self.generator = generator
         self.weights = weights
@@ -96,7 +99,10 @@ class Heuristic(Generic[S]):
         for start in range(0, len(rows), HEURISTIC_CHUNK):
             row, action = rows[start : start + HEURISTIC_CHUNK], actions[start : start + HEURISTIC_CHUNK]
             next_state = self.game.step(state.take(row), action)
-            safe[row, action] = ~self.game.winning(next_state).any(1)
+            mover = self.game.mover(state)[row]
+            loses = self.game.done(next_state) & (self.game.scores(next_state)[np.arange(len(row)), mover] == 0)
+            loses |= self.game.winning(next_state).any(1) & (self.game.mover(next_state) != mover)
+            safe[row, action] = ~loses
         best = np.where(wins.any(1, keepdims=True), wins, np.where(safe.any(1, keepdims=True), safe, legal))
         weights = best * self.game.preference if self.weights == Weights() else self._action_weights(state, best)
         return Decision(sample(weights, self.generator), weights / weights.sum(1, keepdims=True))
@@ -104,7 +110,7 @@ class Heuristic(Generic[S]):
     def _action_weights(self, state: S, best: Array) -> Array:
         """Return sampling weights, float [batch, actions], with a maximum of 1. Actions outside ``best`` get 0."""
         weights = self.weights
-        own_lines, opponent_lines = self.game.lines(state)
+        own_lines, opponent_lines = cast(LineGame, self.game).lines(state)
         logits = (
             weights.centre * np.log(self.game.preference) + weights.build * own_lines + weights.block * opponent_lines
         )

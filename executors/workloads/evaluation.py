@@ -4,7 +4,8 @@ A group is one random opening played once with each seat assignment. A two-playe
 has n games of one A against n - 1 copies of B, and n games of one B against n - 1 copies of A. Equally strong players
 therefore expect half of the points each.
 
-Games from the same opening are strongly correlated, so a job never reuses an opening for another group.
+Games from the same opening are strongly correlated, so a job reuses an opening only in a game as small as
+tic-tac-toe, which has too few.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ OPENING_TRIES = 100
 #: Minimum number of move sequences from which openings are sampled. The jobs of a match run independently, and two jobs
 #: that pick the same opening would play nearly identical games.
 SEQUENCES = 1 << 20
+SAMPLE_GAMES, MAX_OPENING_PLIES = 32, 64
 DRAW = -1
 
 
@@ -38,16 +40,34 @@ def seatings(seats: int) -> Array:
 
 def opening_plies(game: AnyGame, fewest: int) -> int:
     """Return the number of random opening plies needed to make duplicate openings within a match unlikely."""
+    if game.openspiel:
+        sequences = np.cumprod(_opening_branching(game))
+        return min(max(fewest, int((sequences < SEQUENCES).sum()) + 1), len(sequences))
     plies = fewest
     while game.actions**plies < SEQUENCES:
         plies += 1
     return plies
 
 
+def _opening_branching(game: AnyGame) -> list[float]:
+    """Return the mean number of legal actions at each ply of random games, for as long as an opening may be.
+
+    An opening may take up to a third of a typical random game, so that the players decide the result.
+    """
+    state, generator, branching = game.start(SAMPLE_GAMES), np.random.default_rng(0), list[float]()
+    while len(branching) < 3 * MAX_OPENING_PLIES and 2 * len(game.done(state)) > SAMPLE_GAMES:
+        legal = game.legal(state)
+        branching.append(float(legal.sum(1).mean()))
+        state = game.step(state, sample(legal, generator))
+        state = state.take(~game.done(state))
+    return branching[: len(branching) // 3]
+
+
 class Openings:
     """Generates distinct random opening positions in which the player to move has no immediate win.
 
-    Openings start with ``plies`` random plies. The length increases when most sampled positions are duplicates.
+    Openings start with ``plies`` random plies. The length increases when most sampled positions are duplicates. An
+    OpenSpiel game repeats openings instead once they have reached their maximum length.
     """
 
     def __init__(self, game: AnyGame, plies: int, generator: np.random.Generator) -> None:
@@ -55,6 +75,7 @@ class Openings:
         self.plies = plies
         self.generator = generator
         self.dealt = np.zeros(0, np.uint64)
+        self._most_plies = len(_opening_branching(game)) if game.openspiel else None
 
     def deal(self, count: int) -> State:
         """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""
@@ -64,12 +85,15 @@ class Openings:
             identity = self.game.identity(state)
             unique_rows = np.sort(np.unique(identity, return_index=True)[1])
             new_rows = unique_rows[~np.isin(identity[unique_rows], self.dealt)]
+            has_few_new = 2 * len(new_rows) < len(identity)
+            if has_few_new and self.plies == self._most_plies:
+                new_rows, has_few_new = np.arange(len(identity)), False
             batches.append(state.take(new_rows))
             self.dealt = np.concatenate([self.dealt, identity[new_rows]])
             count -= len(new_rows)
             if count == 0:
                 return type(state).join(batches)
-            self.plies += 2 * len(new_rows) < len(identity)
+            self.plies += has_few_new
         raise WorkloadError(
             f"Too few games of {self.game.key} are still undecided after {self.plies} random plies; "
             "lower --opening-plies."
@@ -151,7 +175,7 @@ def score(winner: Array, pattern: Array) -> Outcome:
 def parser() -> Arguments:
     """Build the command-line parser for the evaluation workload."""
     arg_parser = Arguments("evaluation", "Compare two players over groups of seat-rotated games.")
-    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_game()
     arg_parser.add_argument(
         "--a", required=True, help="player A: a model file, random, heuristic, or heuristic weights"
     )
@@ -167,7 +191,7 @@ def parser() -> Arguments:
         "give two comma-separated engines to set one for each player",
     )
     arg_parser.add_argument(
-        "--opening-plies", type=whole(0, 64), default=4, help="minimum number of random opening plies"
+        "--opening-plies", type=whole(0, MAX_OPENING_PLIES), default=4, help="minimum number of random opening plies"
     )
     arg_parser.add_argument("--batch", type=whole(1, 65536), default=256, help="number of games played concurrently")
     players.add_engine_arguments(arg_parser, simulations=16, temperature=0.25)
@@ -177,7 +201,7 @@ def parser() -> Arguments:
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Play the games and write the tally and histogram of the finished groups. Fail if no group finished."""
     args = parser().parse_args(arguments)
-    game = games.load(args.config)
+    game = games.load(args.config, args.openspiel)
     a = _create_player("a", args.a, PLAYER_A, game, args)
     b = _create_player("b", args.b, PLAYER_B, game, args)
     job = Job.open(args.job_dir)
@@ -206,7 +230,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     counts = {"games": outcome.games, "groups": outcome.groups}
     metrics = {
         "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
-        "distinct_openings": str(finished_groups),
+        "distinct_openings": str(len(np.unique(openings.dealt[:finished_groups]))),
         "device": players.device_name((a, b), args.device),
     }
     job.progress(counts, metrics, force=True)

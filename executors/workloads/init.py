@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from executors.workloads import games
-from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, run, whole
+from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.nn import net
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 
@@ -13,7 +13,7 @@ from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 def parser() -> Arguments:
     """Build the command-line parser for the model initialization workload."""
     arg_parser = Arguments("init", "Create an untrained model from a random seed.")
-    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_game()
     arg_parser.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32)
     arg_parser.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1)
     arg_parser.add_argument(
@@ -25,9 +25,11 @@ def parser() -> Arguments:
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Write ``out/model.pt``. The stop signal is ignored because this finishes quickly."""
     args = parser().parse_args(arguments)
-    game = games.load(args.config)
+    game = games.load(args.config, args.openspiel)
+    if game.openspiel and args.lines == "on":
+        raise WorkloadError("Line features exist only for the built-in games; use --lines off with --openspiel.")
     job = Job.open(args.job_dir)
-    spec = NetSpec(game.key, args.channels, args.blocks, lines=args.lines == "on")
+    spec = NetSpec.of(game, args.channels, args.blocks, lines=args.lines == "on")
     net.save(job.out / "model.pt", net.untrained(game, spec, args.seed), 0)
     counts = {"steps": 0, "samples": 0}
     job.progress(counts, force=True)

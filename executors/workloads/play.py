@@ -11,16 +11,21 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Generic
 
 import msgspec
 import numpy as np
+from msgspec.structs import asdict, replace
 
 from executors.engines.protocol import BadMove, Turn
 from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
-from executors.workloads.games.base import Array
+from executors.workloads.games.base import Array, Game, S
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
+from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
+from executors.workloads.games.openspiel_view import OpenSpielView
+from executors.workloads.nn import modelfile
 from executors.workloads.search import Evaluator, GumbelSearch, Improved, Network
 
 OTHERS = "The built-in player supports only the built-in games; set [play] in ringrift.toml to a program for your game"
@@ -32,17 +37,16 @@ TRIALS = 3
 ROUND_S = 0.8
 
 
-class ModelPlayer:
-    """Chooses moves with a model. A move is a column number, starting at 1."""
+class TimedSearch(Generic[S]):
+    """Searches single positions with as many simulations as fit into the time budget."""
 
-    def __init__(self, game: DropK, network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
+    def __init__(self, game: Game[S], network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
         self._game = game
-        self._evaluate = Evaluator(game, self._ask, foresight=True)
+        self._evaluate = Evaluator(game, self._ask, foresight=not game.openspiel)
         self._network = network
         #: Number of positions evaluated by the network. Cached positions are excluded because they cost almost nothing.
         self._evaluated_count = 0
         self._clock = clock
-        self._grid = Grid(game)
         self.simulations = BEGIN
         for _ in range(TRIALS):
             self._search_within_time_budget(game.start(1))
@@ -51,7 +55,7 @@ class ModelPlayer:
         self._evaluated_count += len(observation)
         return self._network(observation)
 
-    def _search_within_time_budget(self, state: Drop) -> Improved:
+    def _search_within_time_budget(self, state: S) -> Improved:
         """Run a search and adjust the number of simulations so that the next search fits the time budget."""
         start_time, initial_count = self._clock(), self._evaluated_count
         search = GumbelSearch(self._game, self._evaluate, self.simulations)
@@ -62,6 +66,57 @@ class ModelPlayer:
             )
             self.simulations = min(max(affordable_simulations, 1), 2 * self.simulations, MOST)
         return result
+
+    def _expected_scores(self, state: S, mover: int, search_score: float) -> Array:
+        """Estimate each player's score.
+
+        The player to move gets the search's estimate. The other players split the rest as the network predicts.
+        """
+        scores: Array = self._evaluate(state).scores[0].astype(np.float64)
+        scores[mover] = 0
+        scores *= (1 - search_score) / max(scores.sum(), 1e-9)
+        scores[mover] = search_score
+        return scores
+
+
+class OpenSpielPlayer(TimedSearch[OpenSpielState]):
+    """Plays an OpenSpiel game. Moves have the names that `OpenSpielView` gives them."""
+
+    def __init__(self, game: OpenSpielGame, network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
+        super().__init__(game, network, clock)
+        self._view = OpenSpielView(game)
+
+    def turn(self, moves: Sequence[str]) -> Turn:
+        """Replay the moves and return the resulting position with the model's choice of move. Raises BadMove."""
+        game, view = self._game, self._view
+        state = game.start(1)
+        for move in moves:
+            actions = {name: action for action, name in view.move_names(state).items()}
+            if move not in actions:
+                reason = "it is not a legal move" if actions else "the game is already over"
+                raise BadMove(f"cannot play the move {move!r}: {reason}")
+            state = game.step(state, np.array([actions[move]]))
+        if state.done[0]:
+            return Turn(**asdict(view.position(state)) | {"value": shares(game.scores(state)[0])})
+        result, names = self._search_within_time_budget(state), view.move_names(state)
+        choice = int(result.action[0])
+        return replace(
+            Turn(**asdict(view.with_move(state, choice, result.policy[0]))),
+            move=(),
+            text=names[choice],
+            labels=tuple((*cell, name) for action, name in names.items() for cell in view.cells(action)),
+            value=shares(self._expected_scores(state, int(state.mover[0]), float(result.score[0]))),
+            moves={name: view.cells(action) for action, name in names.items()},
+            choice=names[choice],
+        )
+
+
+class ModelPlayer(TimedSearch[Drop]):
+    """Plays a drop-k game. A move is a column number, starting at 1."""
+
+    def __init__(self, game: DropK, network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
+        super().__init__(game, network, clock)
+        self._grid = Grid(game)
 
     def turn(self, moves: Sequence[str]) -> Turn:
         """Replay the moves and return the resulting position with the model's choice of move. Raises BadMove."""
@@ -100,17 +155,6 @@ class ModelPlayer:
             raise BadMove(f"column {move} is full")
         return int(move) - 1
 
-    def _expected_scores(self, state: Drop, mover: int, search_score: float) -> Array:
-        """Estimate each player's score.
-
-        The player to move gets the search's estimate. The other players split the rest as the network predicts.
-        """
-        scores: Array = self._evaluate(state).scores[0].astype(np.float64)
-        scores[mover] = 0
-        scores *= (1 - search_score) / max(scores.sum(), 1e-9)
-        scores[mover] = search_score
-        return scores
-
 
 def main(arguments: Sequence[str]) -> None:
     """Respond to each JSON request line on stdin until end of input. Raises WorkloadError."""
@@ -119,11 +163,11 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("model", type=Path)
     args = parser.parse_args(arguments)
     try:
-        game = games.load(args.config)
+        game = games.load(args.config, modelfile.read(args.model, args.config).spec.openspiel)
         network = players.network(args.model, game, argparse.Namespace(device="cpu", threads=1))
     except WorkloadError as error:
         raise WorkloadError(f"{OTHERS}: {error}") from error
-    opponent = ModelPlayer(game, network)
+    opponent = ModelPlayer(game, network) if isinstance(game, DropK) else OpenSpielPlayer(game, network)
     for line in sys.stdin:
         try:
             response: object = opponent.turn(msgspec.json.decode(line)["moves"])

@@ -14,7 +14,7 @@ from executors.engines.names import BASELINES, parse_engine
 from executors.workloads import devices
 from executors.workloads.contract import WorkloadError, real, whole
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
-from executors.workloads.games.base import AnyGame, State
+from executors.workloads.games.base import AnyGame, LineGame, State
 from executors.workloads.nn import modelfile
 from executors.workloads.nn.modelfile import Model, NetSpec
 from executors.workloads.search import Network
@@ -81,7 +81,9 @@ def add_engine_arguments(parser: argparse.ArgumentParser, *, simulations: int, t
         help="sampling temperature of the policy-only engine",
     )
     parser.add_argument(
-        "--foresight", choices=("on", "off"), default="on", help="check each leaf of the search for an immediate win"
+        "--foresight",
+        choices=("on", "off"),
+        help="check each leaf of the search for an immediate win (default: off with --openspiel, otherwise on)",
     )
     parser.add_argument(
         "--considered", type=whole(1, 1024), default=16, help="number of root actions considered by sequential halving"
@@ -114,14 +116,21 @@ def engine(
     infer = network(model, game, chosen)
     if name == "policy-only":
         return PolicyOnly(game, infer, generator, chosen.temperature)
+    return search_engine(game, infer, generator if explore else None, chosen)
+
+
+def search_engine(
+    game: AnyGame, infer: Network, generator: np.random.Generator | None, chosen: argparse.Namespace
+) -> Engine[State]:
+    """Build the Gumbel MCTS engine. Without ``generator``, it plays greedily."""
     return GumbelMcts(
         game,
         infer,
-        generator if explore else None,
+        generator,
         simulations=chosen.simulations,
         considered=chosen.considered,
         score_scale=chosen.score_scale,
-        foresight=chosen.foresight == "on",
+        foresight=chosen.foresight == "on" if chosen.foresight else not game.openspiel,
     )
 
 
@@ -129,20 +138,25 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
     """Return an inference function that uses torch on a GPU, or ONNX Runtime on the CPU."""
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
-        return _compile_model(modelfile.read(model, game.key), game, chosen.threads, model)
+        return _compile_model(modelfile.read_for(model, game), game, chosen.threads, model)
     from executors.workloads.nn import net  # Imported lazily, because importing torch takes seconds.
+    from executors.workloads.nn.general import GeneralNet
 
     torch_net = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
     if use_gpu:
         return net.playing(torch_net, net.prepare(chosen.threads, "cuda"))
     weights = {name: value.numpy() for name, value in torch_net.state_dict().items()}
-    return _compile_model(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
+    graph = torch_net.export() if isinstance(torch_net, GeneralNet) else b""
+    return _compile_model(Model(torch_net.spec, 0, weights, graph), game, chosen.threads, model)
 
 
 def _compile_model(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
     from executors.workloads.nn.compiled import Compiled  # Baselines and GPU inference do not need ONNX Runtime.
+    from executors.workloads.nn.exported import Exported
 
     try:
+        if not isinstance(game, LineGame):
+            return Exported(game, model.graph, threads)
         return Compiled(game, model.weights, model.spec, threads)
     except (KeyError, ValueError) as error:
         raise WorkloadError(f"The weights in the model {origin} do not match its declared architecture.") from error

@@ -4,33 +4,34 @@ At the root, actions are sampled without replacement using Gumbel noise and narr
 the root, the search picks the action that moves the visit counts closest to the improved policy. See Danihelka et al.,
 "Policy improvement by planning with Gumbel" (ICLR 2022), sections 3 to 5. With more than two players, each edge stores
 the score of the player who chooses it (max-n).
+
+Sequential halving visits the remaining root actions in rounds. Their subtrees are disjoint, so the simulations of a
+round run together and share one call of the network, with the same result as if they ran one after another.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
 from typing import Generic
 
 import numpy as np
 
+from executors.workloads.evaluator import IMPOSSIBLE as IMPOSSIBLE
+from executors.workloads.evaluator import Evaluation as Evaluation
+from executors.workloads.evaluator import Evaluator as Evaluator
+from executors.workloads.evaluator import Network as Network
 from executors.workloads.games.base import Array, Game, S
 
-IMPOSSIBLE = np.float32(-1e9)
 #: Weight of search scores relative to the logits before any action has been visited.
 VISIT_OFFSET = 50.0
-
-#: Maps int8 observations [batch, height, width] to logits [batch, actions] and scores [batch, players]. The scores
-#: start with the player to move.
-Network = Callable[[Array], tuple[Array, Array]]
-
-
-@dataclass(frozen=True, slots=True)
-class Evaluation:
-    """Logits [batch, actions] and predicted scores [batch, seats]. Illegal actions have the logit IMPOSSIBLE."""
-
-    logits: Array
-    scores: Array
+#: In a game with more than twice this many actions, a node keeps only this many: those with the highest priors.
+KEPT_ACTIONS = 64
+#: Minimum number of positions for which the search is split in two to overlap it with inference. Smaller batches take
+#: less time on a GPU than launching their kernels does.
+OVERLAP_FROM = 64
 
 
 def softmax(logits: Array) -> Array:
@@ -38,65 +39,6 @@ def softmax(logits: Array) -> Array:
     exponentials = np.exp(logits - logits.max(1, keepdims=True))
     probabilities: Array = exponentials / exponentials.sum(1, keepdims=True)
     return probabilities
-
-
-class Evaluator(Generic[S]):
-    """Evaluates positions, using the game rules if the outcome is certain and the network otherwise.
-
-    With ``foresight``, a player who can win immediately is assumed to do so, and all other actions are masked. This
-    check is cheaper than a forward pass, and lets a search with few simulations see every threat by the next player.
-
-    Network outputs are cached, because searches on successive plies and in games with the same opening reach many of
-    the same positions. The cache is direct-mapped: each slot holds the latest position that hashed to it.
-    """
-
-    PLACES = 1 << 16
-
-    def __init__(self, game: Game[S], network: Network, *, foresight: bool) -> None:
-        self.game = game
-        self.network = network
-        self.foresight = foresight
-        self._identities = np.zeros(self.PLACES, np.uint64)
-        self._filled = np.zeros(self.PLACES, np.bool_)
-        self._logits = np.zeros((self.PLACES, game.actions), np.float32)
-        self._scores = np.zeros((self.PLACES, game.players), np.float32)
-        # For each player to move, the number of turns until each seat moves.
-        self._turns = (np.arange(game.players) - np.arange(game.players)[:, None]) % game.players
-
-    def __call__(self, state: S) -> Evaluation:
-        game = self.game
-        possible = game.legal(state)
-        certain = game.done(state)
-        scores = game.scores(state)
-        if self.foresight:
-            wins = game.winning(state)
-            won = np.logical_or.reduce(np.asfortranarray(wins), 1)
-            possible = np.where(won[:, None], wins, possible)
-            scores[won] = game.mover(state)[won, None] == np.arange(game.players)
-            certain = certain | won
-        logits = np.zeros(possible.shape, np.float32)
-        undecided = np.flatnonzero(~certain)
-        if len(undecided):
-            logits[undecided], scores[undecided] = self._ask(state, undecided)
-        return Evaluation(np.where(possible, logits, IMPOSSIBLE), scores)
-
-    def _ask(self, state: S, rows: Array) -> tuple[Array, Array]:
-        """Return the logits and per-seat scores of the selected positions, running the network only on cache misses."""
-        identity = self.game.identity(state)[rows]
-        slots = (identity & np.uint64(self.PLACES - 1)).astype(np.int64)
-        logits, scores = self._logits.take(slots, 0), self._scores.take(slots, 0)
-        missing = np.flatnonzero((self._identities[slots] != identity) | ~self._filled[slots])
-        if len(missing):
-            _, unique_rows, inverse = np.unique(identity[missing], return_index=True, return_inverse=True)
-            new_rows = missing[unique_rows]
-            uncached = state.take(rows[new_rows])
-            new_logits, relative_scores = self.network(self.game.observe(uncached))
-            by_seat = relative_scores[np.arange(len(new_rows))[:, None], self._turns.take(self.game.mover(uncached), 0)]
-            logits[missing], scores[missing] = new_logits.take(inverse, 0), by_seat.take(inverse, 0)
-            new_slots = slots[new_rows]
-            self._identities[new_slots], self._filled[new_slots] = identity[new_rows], True
-            self._logits[new_slots], self._scores[new_slots] = new_logits, by_seat
-        return logits, scores
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,26 +87,78 @@ class GumbelSearch(Generic[S]):
         self.simulations = simulations
         self.score_scale = score_scale
         self._max_considered = min(considered, game.actions)
-        self._schedules = np.array([halving_schedule(count, simulations) for count in range(self._max_considered + 1)])
+        self._submit = evaluate.submit if isinstance(evaluate, Evaluator) else partial(partial, evaluate)
+        self._overlaps = isinstance(evaluate, Evaluator) and evaluate.overlaps
+        self._width = game.actions if game.actions <= 2 * KEPT_ACTIONS else max(KEPT_ACTIONS, self._max_considered)
+        # For each number of considered actions, the number of actions in each round. They have one visit per round.
+        self._round_sizes = np.zeros((self._max_considered + 1, simulations), np.int64)
+        for count, sizes in enumerate(self._round_sizes):
+            for visits, round_ in groupby(halving_schedule(count, simulations)):
+                sizes[visits] = len(list(round_))
 
     def run(self, root: S, noise: Array) -> Improved:
-        """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play."""
-        tree = _Tree(self, root)
-        logits = tree.logits[:, 0]
-        legal = logits > IMPOSSIBLE / 2
-        schedule = self._schedules[legal.sum(1).clip(max=self._max_considered)]
-        preference = np.where(legal, noise.astype(np.float32) + logits, IMPOSSIBLE)
-        for simulation in range(self.simulations):
-            _, visits, completed = tree.searched(tree.origin)
-            eligible = legal & (visits == schedule[:, simulation, None])
-            priority = preference + self._scale_q_values(visits, completed)
-            tree.simulate(simulation, np.where(eligible, priority, 2 * IMPOSSIBLE).argmax(1))
+        """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play.
+
+        With an `AsyncNetwork`, the halves of the batch take turns: one is searched while the other is evaluated.
+        """
+        lanes = np.array_split(np.arange(len(noise)), 2 if self._overlaps and len(noise) >= OVERLAP_FROM else 1)
+        searches = {lane: self._search(root.take(rows), noise[rows]) for lane, rows in enumerate(lanes)}
+        results: dict[int, tuple[Array, Array, Array]] = {}
+        while searches:
+            for lane, search in list(searches.items()):
+                try:
+                    next(search)
+                except StopIteration as finished:
+                    results[lane] = finished.value
+                    del searches[lane]
+        return Improved(*map(np.concatenate, zip(*(results[lane] for lane in sorted(results)), strict=True)))
+
+    def _search(self, root: S, noise: Array) -> Generator[None, None, tuple[Array, Array, Array]]:
+        """Search a batch, yielding whenever it has to wait for the network. Return the fields of `Improved`."""
+        pending = self._submit(root)
+        yield
+        evaluation = pending()
+        preference = np.where(
+            evaluation.logits > IMPOSSIBLE / 2, noise.astype(np.float32) + evaluation.logits, IMPOSSIBLE
+        )
+        tree = _Tree(self, root, evaluation, preference)
+        if tree.kept is not None:
+            preference = np.take_along_axis(preference, tree.kept[tree.origin], 1)
+        legal = preference > IMPOSSIBLE / 2
+        round_sizes = self._round_sizes[legal.sum(1).clip(max=self._max_considered)]
+        # Number of nodes that each tree has used before a round, including the root.
+        used = 1 + round_sizes.cumsum(1) - round_sizes
+        for round_ in range(np.count_nonzero(round_sizes.any(0))):
+            games = np.flatnonzero(round_sizes[:, round_])
+            chosen = self._round_actions(tree, games, round_, round_sizes[games, round_], preference)
+            rows, action = np.nonzero(chosen)
+            roots = tree.origin[games[rows]]
+            new_nodes = roots + used[games[rows], round_] + np.arange(len(rows)) - np.searchsorted(rows, rows)
+            yield from tree.simulate(roots, action, new_nodes)
         _, visits, completed = tree.searched(tree.origin)
-        sigma = self._scale_q_values(visits, completed)
         most_visited = legal & (visits == visits.max(1, keepdims=True))
-        action = np.where(most_visited, preference + sigma, 2 * IMPOSSIBLE).argmax(1)
-        policy = softmax(logits + sigma)
-        return Improved(action, policy, (policy * completed).sum(1))
+        action = np.where(most_visited, preference + self._scale_q_values(visits, completed), 2 * IMPOSSIBLE).argmax(1)
+        if tree.kept is not None:
+            action = tree.kept[tree.origin, action]
+            visits, completed = tree.roots_with_all_actions(evaluation.logits)
+        policy = softmax(evaluation.logits + self._scale_q_values(visits, completed))
+        return action, policy, (policy * completed).sum(1)
+
+    def _round_actions(self, tree: _Tree[S], games: Array, round_: int, sizes: Array, preference: Array) -> Array:
+        """Return the root actions to visit in a round, bool [games, width]: the best of the previous round."""
+        preference = preference[games]
+        eligible: Array = (preference > IMPOSSIBLE / 2) & (tree.visits[tree.origin[games]] == round_)
+        halved = np.flatnonzero(eligible.sum(1) > sizes)
+        if len(halved):
+            _, visits, completed = tree.searched(tree.origin[games[halved]])
+            preference = np.where(eligible[halved], preference[halved], 2 * IMPOSSIBLE)
+            first = (preference + self._scale_q_values(visits, completed)).argmax(1)
+            # The first simulation of a round raises the maximum visit count, which weighs the remaining actions.
+            priority = preference + self._scale_q_values(visits + 1, completed)
+            priority[np.arange(len(halved)), first] = np.inf
+            ranks = np.argsort(-priority, 1, kind="stable").argsort(1)
+            eligible[halved] = ranks < sizes[halved, None]
+        return eligible
 
     def _scale_q_values(self, visits: Array, completed: Array) -> Array:
         weight: Array = (VISIT_OFFSET + visits.max(1, keepdims=True)) * self.score_scale
@@ -172,94 +166,102 @@ class GumbelSearch(Generic[S]):
 
 
 class _Tree(Generic[S]):
-    """The search trees of one batch. Node 0 is the root, and simulation ``i`` adds node ``i + 1``.
+    """The search trees of one batch. Each tree has a block of nodes: its root, and one node for each simulation.
 
-    Node arrays have the shape [batch, nodes, ...]. A node is identified by its flat index over (batch, node), and an
-    edge by its flat index over (batch, node, action).
+    Each node has ``width`` edges, and an edge is identified by its flat index over (node, edge). If the game has more
+    actions than that, ``kept`` [nodes, width] holds the action of each edge. A root keeps the actions with the highest
+    ``preference``.
     """
 
-    def __init__(self, search: GumbelSearch[S], root: S) -> None:
-        game = search.game
+    def __init__(self, search: GumbelSearch[S], root: S, evaluation: Evaluation, preference: Array) -> None:
         self.search = search
-        self.game = game
-        evaluation = search.evaluate(root)
-        batch, actions = evaluation.logits.shape
-        nodes = search.simulations + 1
-        self.origin = np.arange(batch) * nodes
-        self.states = root.take(np.arange(batch).repeat(nodes))
-        self.logits = np.zeros((batch, nodes, actions), np.float32)
-        self.scores = np.zeros((batch, nodes, game.players), np.float32)
-        self.mover = np.zeros((batch, nodes), np.int64)
-        self.own = np.zeros((batch, nodes), np.float32)
-        self.done = np.zeros((batch, nodes), np.bool_)
-        self.visits = np.zeros((batch, nodes, actions), np.float32)
-        self.totals = np.zeros((batch, nodes, actions), np.float32)
-        self.children = np.full(batch * nodes * actions, -1)
-        # Cache each node's next action, which changes only when a simulation passes through the node.
-        self.chosen = np.zeros(batch * nodes, np.int64)
-        self._store_nodes(self.origin, evaluation, root)
+        self.game = game = search.game
+        self.width = width = search._width
+        batch, block = len(preference), search.simulations + 1
+        nodes = batch * block
+        self.origin = np.arange(batch) * block
+        self.states = root.take(np.arange(batch).repeat(block))
+        self.kept = np.zeros((nodes, width), np.int64) if width < game.actions else None
+        self.logits = np.zeros((nodes, width), np.float32)
+        self.scores = np.zeros((nodes, game.players), np.float32)
+        self.mover = np.zeros(nodes, np.int64)
+        self.own = np.zeros(nodes, np.float32)
+        self.done = np.zeros(nodes, np.bool_)
+        self.visits = np.zeros((nodes, width), np.float32)
+        self.totals = np.zeros((nodes, width), np.float32)
+        self.children = np.full(nodes * width, -1)
+        # Cache each node's next edge, which changes only when a simulation passes through the node.
+        self.chosen = np.zeros(nodes, np.int64)
+        self._store_nodes(self.origin, evaluation, root, preference)
 
     def searched(self, nodes: Array) -> tuple[Array, Array, Array]:
-        """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, actions]."""
+        """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, width]."""
         # Fortran order lets numpy reduce over the short action axis for all nodes together, which is several times
         # faster.
         logits, visits, totals = (
-            np.asfortranarray(field.reshape(-1, self.game.actions).take(nodes, 0))
-            for field in (self.logits, self.visits, self.totals)
+            np.asfortranarray(field.take(nodes, 0)) for field in (self.logits, self.visits, self.totals)
         )
         return logits, visits, _completed_q_values(logits, self.own.take(nodes), visits, totals)
 
-    def simulate(self, simulation: int, action: Array) -> None:
-        """Descend from the root through ``action`` to a new or terminal node, and backpropagate its scores."""
-        actions = self.game.actions
-        done = self.done.reshape(-1)
-        active_games = np.arange(len(action))
-        edge = self.origin * actions + action
+    def roots_with_all_actions(self, logits: Array) -> tuple[Array, Array]:
+        """Return the visit counts and completed Q-values of the roots, each of shape [batch, actions]."""
+        assert self.kept is not None
+        visits, totals = np.zeros_like(logits), np.zeros_like(logits)
+        for dense, field in ((visits, self.visits), (totals, self.totals)):
+            np.put_along_axis(dense, self.kept[self.origin], field[self.origin], 1)
+        return visits, _completed_q_values(logits, self.own[self.origin], visits, totals)
+
+    def simulate(self, roots: Array, first_edge: Array, new_nodes: Array) -> Generator[None, None, None]:
+        """Descend from each root through ``first_edge`` to a new or terminal node, and backpropagate its scores."""
+        width = self.width
+        paths = np.arange(len(roots))
+        edge = roots * width + first_edge
         last_edge = edge.copy()
-        edges, games_by_depth = [edge], [active_games]
+        edges, paths_by_depth = [edge], [paths]
         while True:
             node = self.children[edge]
-            descending = np.flatnonzero((node >= 0) & ~done[node])
+            descending = np.flatnonzero((node >= 0) & ~self.done[node])
             if not len(descending):
                 break
-            node, active_games = node[descending], active_games[descending]
-            edge = node * actions + self.chosen[node]
-            last_edge[active_games] = edge
+            node, paths = node[descending], paths[descending]
+            edge = node * width + self.chosen[node]
+            last_edge[paths] = edge
             edges.append(edge)
-            games_by_depth.append(active_games)
-        leaf = self._expand_leaf_nodes(simulation, last_edge)
-        # No edge occurs twice on a path, so plain indexed addition is correct.
-        path_edges, path_games = np.concatenate(edges), np.concatenate(games_by_depth)
-        parents = path_edges // actions
-        scores = self.scores.reshape(-1, self.game.players)
-        self.visits.reshape(-1)[path_edges] += 1
-        self.totals.reshape(-1)[path_edges] += scores[leaf[path_games], self.mover.reshape(-1)[parents]]
-        # Skip the roots, whose next action is chosen by sequential halving.
-        self._select_actions(parents[len(action) :])
-
-    def _expand_leaf_nodes(self, simulation: int, edge: Array) -> Array:
-        """Return each game's leaf node: an existing terminal child, or a newly added node."""
-        leaf = self.children[edge]
-        unexpanded = np.flatnonzero(leaf < 0)
+            paths_by_depth.append(paths)
+        unexpanded = np.flatnonzero(self.children[last_edge] < 0)
         if len(unexpanded):
-            edge = edge[unexpanded]
-            new_nodes = self.origin[unexpanded] + simulation + 1
-            state = self.game.step(self.states.take(edge // self.game.actions), edge % self.game.actions)
-            evaluation = self.search.evaluate(state)
-            self.states.put(new_nodes, state)
-            self._store_nodes(new_nodes, evaluation, state)
-            self.done.reshape(-1)[new_nodes] = self.game.done(state)
-            self.children[edge] = leaf[unexpanded] = new_nodes
-        return leaf
+            yield from self._expand(last_edge[unexpanded], new_nodes[unexpanded])
+        # No edge occurs on two paths, so plain indexed addition is correct.
+        path_edges, leaves = np.concatenate(edges), self.children[last_edge][np.concatenate(paths_by_depth)]
+        parents = path_edges // width
+        self.visits.reshape(-1)[path_edges] += 1
+        self.totals.reshape(-1)[path_edges] += self.scores[leaves, self.mover[parents]]
+        # Skip the roots, whose next action is chosen by sequential halving.
+        self._select_actions(parents[len(roots) :])
 
-    def _store_nodes(self, nodes: Array, evaluation: Evaluation, state: S) -> None:
+    def _expand(self, edge: Array, new_nodes: Array) -> Generator[None, None, None]:
+        """Add the nodes to which the edges lead."""
+        action = edge % self.width if self.kept is None else self.kept.take(edge)
+        state = self.game.step(self.states.take(edge // self.width), action)
+        pending = self.search._submit(state)
+        self.states.put(new_nodes, state)
+        self.done[new_nodes] = self.game.done(state)
+        self.children[edge] = new_nodes
+        yield
+        evaluation = pending()
+        self._store_nodes(new_nodes, evaluation, state, evaluation.logits)
+
+    def _store_nodes(self, nodes: Array, evaluation: Evaluation, state: S, preference: Array) -> None:
         """Store the evaluation of new nodes. Until a node is visited, its improved policy is the network's policy."""
-        mover = self.game.mover(state)
-        self.logits.reshape(-1, self.game.actions)[nodes] = evaluation.logits
-        self.scores.reshape(-1, self.game.players)[nodes] = evaluation.scores
-        self.mover.reshape(-1)[nodes] = mover
-        self.own.reshape(-1)[nodes] = evaluation.scores[np.arange(len(mover)), mover]
-        self.chosen[nodes] = evaluation.logits.argmax(1)
+        mover, logits = self.game.mover(state), evaluation.logits
+        if self.kept is not None:
+            self.kept[nodes] = kept = np.argpartition(-preference, self.width - 1, 1)[:, : self.width]
+            logits = np.take_along_axis(logits, kept, 1)
+        self.logits[nodes] = logits
+        self.scores[nodes] = evaluation.scores
+        self.mover[nodes] = mover
+        self.own[nodes] = evaluation.scores[np.arange(len(mover)), mover]
+        self.chosen[nodes] = logits.argmax(1)
 
     def _select_actions(self, nodes: Array) -> None:
         """Select each node's next action: the one whose share of visits is furthest below the improved policy."""

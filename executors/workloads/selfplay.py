@@ -24,105 +24,17 @@ from executors.workloads.contract import (
 from executors.workloads.engines import NAMES, Decision, Engine, Weights, sample
 from executors.workloads.games.base import AnyGame, Array, State
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
-from executors.workloads.shards import Positions
+from executors.workloads.recorder import (  # noqa: F401 - 0.3.0 exported these
+    SEARCH_SHARE,
+    Recorder,
+    beliefs,
+    targets,
+)
+from executors.workloads.shards import Positions  # noqa: F401 - 0.3.0 exported it
 
 PLAY, OPENINGS, SEATS = 0, 1, 2
 #: Modes with several engines: MIXED picks a random engine for each game, and DIVERSE picks one for each seat.
 MIXED, DIVERSE = "mixed", "diverse"
-SEARCH_SHARE = 0.1  # Weight of each ply's search estimate in the score target, which averages over about 10 plies.
-
-
-class Recorder:
-    """Buffers the plies of games in progress and converts finished games into training positions."""
-
-    def __init__(self, game: AnyGame, seed: int, count: int) -> None:
-        self.game = game
-        self.seed = seed
-        self._plies = [
-            (
-                game.observe(game.start(0)),
-                np.zeros((0, game.actions), np.float16),
-                np.zeros(0, np.int64),
-                np.zeros(0, np.int64),
-                np.zeros(0, np.float32),
-            )
-        ]
-        self._scores = np.zeros((count, game.players), np.float16)
-        self._finished = np.zeros(count, np.bool_)
-
-    def add(self, state: State, decision: Decision, number: Array) -> None:
-        """Record one ply for each game whose ID is in ``number``."""
-        search_score = np.full(len(number), np.nan) if decision.score is None else decision.score
-        self._plies.append(
-            (
-                self.game.observe(state),
-                decision.policy.astype(np.float16),
-                self.game.mover(state),
-                number,
-                search_score.astype(np.float32),
-            )
-        )
-
-    def finish(self, number: Array, scores: Array) -> None:
-        self._finished[number] = True
-        self._scores[number] = scores
-
-    def drain(self) -> Positions:
-        """Remove and return the positions of all finished games, ordered by game and then by ply."""
-        observation, policy, mover, game_ids, search_score = (
-            np.concatenate(part) for part in zip(*self._plies, strict=True)
-        )
-        finished = self._finished[game_ids]
-        self._plies = [
-            (observation[~finished], policy[~finished], mover[~finished], game_ids[~finished], search_score[~finished])
-        ]
-        order = np.flatnonzero(finished)[np.argsort(game_ids[finished], kind="stable")]
-        game = game_ids[order]
-        seats = (np.arange(self.game.players) + mover[order, None]) % self.game.players
-        starts = np.flatnonzero(np.diff(game, prepend=-1))
-        ply = np.arange(len(game)) - np.repeat(starts, np.diff(np.append(starts, len(game))))
-        score = np.take_along_axis(self._scores[game], seats, 1)
-        return Positions(
-            observation[order],
-            policy[order],
-            score,
-            targets(score.astype(np.float32), search_score[order], ply).astype(np.float16),
-            game,
-            ply.astype(np.int32),
-            np.full(len(game), self.seed, np.int64),
-        )
-
-
-def targets(score: Array, belief: Array, ply: Array) -> Array:
-    """Compute the score targets [rows, players] for training, starting with the player to move.
-
-    ``score`` is the game outcome, and ``belief`` [rows] is the search's estimate for the player to move. Each target
-    mixes SEARCH_SHARE of that estimate with the next ply's target, or with the outcome on the last ply. A late blunder
-    therefore has less effect on the targets of early positions. If a ply was not searched, its target is the outcome.
-    """
-    target = score.copy()
-    is_last_ply = np.append(ply[1:] == 0, True)
-    for turn in range(int(ply.max(initial=-1)), -1, -1):
-        rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
-        next_target = np.where(is_last_ply[rows, None], score[rows], np.roll(target[(rows + 1) % len(target)], 1, 1))
-        mover_estimate, opponent_targets = belief[rows, None], next_target[:, 1:]
-        sums = opponent_targets.sum(1, keepdims=True)
-        opponent_shares = np.where(sums > 0, opponent_targets / np.maximum(sums, 1e-6), 1 / opponent_targets.shape[1])
-        target[rows] = (1 - SEARCH_SHARE) * next_target + SEARCH_SHARE * np.concatenate(
-            [mover_estimate, (1 - mover_estimate) * opponent_shares], 1
-        )
-    return target
-
-
-def beliefs(score: Array, target: Array, ply: Array) -> Array:
-    """Recover the search estimates [rows, players], starting with the player to move, by inverting `targets`.
-
-    Positions that were not searched get NaN.
-    """
-    is_last_ply = np.append(ply[1:] == 0, True)
-    next_target = np.where(is_last_ply[:, None], score, np.roll(np.roll(target, -1, 0), 1, 1))
-    estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
-    return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
 
 
 class Seating:
@@ -199,7 +111,7 @@ def play(
 def parser() -> Arguments:
     """Build the command-line parser for the self-play workload."""
     arg_parser = Arguments("selfplay", "Generate self-play games and write them as training data.")
-    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_game()
     arg_parser.add_argument("--games", type=whole(1, 1_000_000), default=256)
     arg_parser.add_argument(
         "--engine",
@@ -248,9 +160,9 @@ def seat(name: str, game: AnyGame, model: Path | NetSpec, chosen: argparse.Names
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Play the games and write the shards and their manifest. On SIGTERM, write the games finished so far."""
     args = parser().parse_args(arguments)
-    game = games.load(args.config)
+    game = games.load(args.config, args.openspiel)
     name = args.engine or ("gumbel-mcts" if args.model else "random")
-    model = args.model or NetSpec(game.key, args.channels, args.blocks)
+    model = args.model or NetSpec.of(game, args.channels, args.blocks)
     seating = seat(name, game, model, args)
     job = Job.open(args.job_dir)
     for stale_shard in job.out.glob("games-*.npz"):
@@ -266,7 +178,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         shard_positions = recorder.drain()
         count = finished - written
         path = f"games-{len(outputs):05d}.npz"
-        shards.write(job.out / path, game.key, shard_positions)
+        shards.write(job.out / path, game.key, shard_positions, game.openspiel)
         counts = {"games": count, "positions": len(shard_positions)}
         outputs.append({"path": path, "kind": "games", "counts": counts})
         written, positions = finished, positions + len(shard_positions)

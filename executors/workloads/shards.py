@@ -5,7 +5,8 @@ from __future__ import annotations
 import io
 import zipfile
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Self
@@ -15,8 +16,12 @@ from numpy.typing import NDArray
 
 from executors.storage.durable_files import write_atomically
 from executors.workloads.contract import WorkloadError, read_bounded
+from executors.workloads.games.base import AnyGame
 
-FORMAT = 1
+#: Format 2 holds `OpenSpielPositions`. Shards of the built-in games keep format 1.
+FORMAT, OPENSPIEL_FORMAT = 1, 2
+#: Fills the rows of `OpenSpielPositions.choices` and `OpenSpielPositions.moves`.
+NO_ACTION = -1
 MAX_SHARD_BYTES = 4 << 30
 _EPOCH = (1980, 1, 1, 0, 0, 0)
 #: Exceptions that zipfile raises for a corrupt archive. NotImplementedError means an unknown compression method or
@@ -57,13 +62,42 @@ class Positions:
 
     @classmethod
     def join(cls, parts: Sequence[Self]) -> Self:
-        return cls(*(np.concatenate([getattr(part, field.name) for part in parts]) for field in fields(cls)))
+        columns = {field.name: [getattr(part, field.name) for part in parts] for field in fields(parts[0])}
+        return type(parts[0])(**{name: concatenate_padded(arrays) for name, arrays in columns.items()})
 
     def take(self, index: Array) -> Self:
         return type(self)(*(getattr(self, field.name)[index] for field in fields(self)))
 
 
-_DTYPES = {
+@dataclass(frozen=True, slots=True)
+class OpenSpielPositions(Positions):
+    """Training positions of an OpenSpiel game. The policy is sparse, because few of chess's 4,674 actions are legal.
+
+    - ``observation``, float16 [rows, planes, height, width].
+    - ``choices``, int32 [rows, most legal actions]: the legal actions, padded with NO_ACTION.
+    - ``policy``, float16, with the shape of ``choices``: the policy target for each of these actions.
+    - ``moves``, int32 [rows, any]: the action that was played, padded with NO_ACTION. In the first row of a game, the
+      actions of the random opening precede it.
+    """
+
+    choices: Array
+    moves: Array
+
+
+def concatenate_padded(arrays: Sequence[Array]) -> Array:
+    """Concatenate arrays. Narrower matrices are padded: with NO_ACTION if they hold integers, and otherwise with 0."""
+    if arrays[0].ndim == 2:
+        width, fill = max(array.shape[1] for array in arrays), NO_ACTION if arrays[0].dtype.kind == "i" else 0
+        arrays = [
+            array
+            if array.shape[1] == width
+            else np.pad(array, ((0, 0), (0, width - array.shape[1])), constant_values=fill)
+            for array in arrays
+        ]
+    return np.concatenate(arrays)
+
+
+_DTYPES: dict[str, type] = {
     "observation": np.int8,
     "policy": np.float16,
     "score": np.float16,
@@ -72,15 +106,18 @@ _DTYPES = {
     "ply": np.int32,
     "seed": np.int64,
 }
+_OPENSPIEL_DTYPES = _DTYPES | {"observation": np.float16, "choices": np.int32, "moves": np.int32}
 
 
-def write(path: Path, config: str, positions: Positions) -> None:
-    """Write one shard. Equal positions produce identical bytes."""
+def write(path: Path, config: str, positions: Positions, openspiel: str = "") -> None:
+    """Write one shard, of the OpenSpiel game ``openspiel`` if it is given. Equal positions produce identical bytes."""
     arrays: dict[str, Array] = {
-        "format": np.array(FORMAT, np.int64),
+        "format": np.array(OPENSPIEL_FORMAT if openspiel else FORMAT, np.int64),
         "config": np.frombuffer(config.encode(), np.uint8),
     }
-    for name, dtype in _DTYPES.items():
+    if openspiel:
+        arrays["openspiel"] = np.frombuffer(openspiel.encode(), np.uint8)
+    for name, dtype in (_OPENSPIEL_DTYPES if openspiel else _DTYPES).items():
         arrays[name] = np.ascontiguousarray(getattr(positions, name).astype(dtype, copy=False))
     archive_buffer = io.BytesIO()
     with zipfile.ZipFile(archive_buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=4) as archive:
@@ -95,30 +132,74 @@ def write(path: Path, config: str, positions: Positions) -> None:
 
 
 def read(path: Path, config: str, height: int, width: int, players: int) -> Positions:
-    """Read and validate a shard.
+    """Read and validate a shard of a built-in game.
 
     Raises WorkloadError if the shard is missing or corrupt, belongs to another game, or has arrays of the wrong shape.
     """
+    arrays = _read_arrays(path, config, "")
+    shapes = {"observation": (height, width), "policy": (width,), "score": (players,), "target": (players,)}
+    _validate(path, arrays, _DTYPES, shapes)
+    return Positions(**arrays)
+
+
+def read_for(path: Path, game: AnyGame) -> Positions:
+    """Read and validate a shard of any game. Raises WorkloadError like `read`."""
+    if not game.openspiel:
+        return read(path, game.key, game.height, game.width, game.players)
+    arrays = _read_arrays(path, game.key, game.openspiel)
+    shapes = {"observation": game.observe(game.start(0)).shape[1:], "moves": arrays["moves"].shape[1:2] or (1,)}
+    shapes |= dict.fromkeys(("policy", "choices"), arrays["choices"].shape[1:2] or (1,))
+    shapes |= dict.fromkeys(("score", "target"), (game.players,))
+    _validate(path, arrays, _OPENSPIEL_DTYPES, shapes)
+    for name in ("choices", "moves"):
+        if ((arrays[name] < NO_ACTION) | (arrays[name] >= game.actions)).any():
+            raise WorkloadError(f"The {name} array in the data file {path} contains actions that do not exist.")
+    return OpenSpielPositions(**arrays)
+
+
+def openspiel_game(path: Path) -> str:
+    """Return the OpenSpiel game that a shard contains, or "" for a built-in game. Raises WorkloadError."""
+    with _open(path) as archive:
+        return _text(archive.get("openspiel"))
+
+
+@contextmanager
+def _open(path: Path) -> Iterator[Mapping[str, Array]]:
     file_bytes = read_bounded(path, MAX_SHARD_BYTES, "data file")
     try:
         with np.load(io.BytesIO(file_bytes), allow_pickle=False) as archive:
-            # Shards from release 0.1.0 have no `target` array, so the game outcome is used instead.
-            stored_names = {name: "score" if name == "target" and name not in archive else name for name in _DTYPES}
-            arrays = {"format": archive["format"], "config": archive["config"]}
-            arrays |= {name: archive[stored_as] for name, stored_as in stored_names.items()}
+            yield archive
     except (ValueError, KeyError, EOFError, OSError, AttributeError, TypeError, *_CORRUPT_ZIP_ERRORS) as error:
         raise WorkloadError(f"The data file {path} is not a self-play shard in the built-in format.") from error
-    if arrays.pop("format").tolist() != FORMAT:
-        raise WorkloadError(f"The data file {path} has a format version that this release does not support.")
-    shard_config = arrays.pop("config").tobytes().decode(errors="replace")
-    if shard_config != config:
-        raise WorkloadError(f"The data file {path} contains games of {shard_config}, not {config}.")
+
+
+def _text(array: Array | None) -> str:
+    return "" if array is None else array.tobytes().decode(errors="replace")
+
+
+def _read_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
+    with _open(path) as archive:
+        if archive["format"].tolist() not in (FORMAT, OPENSPIEL_FORMAT):
+            raise WorkloadError(f"The data file {path} has a format version that this release does not support.")
+        for stored, expected in ((_text(archive["config"]), config), (_text(archive.get("openspiel")), openspiel)):
+            if stored != expected:
+                raise WorkloadError(
+                    f"The data file {path} contains games of {stored or 'a built-in game'}, "
+                    f"not {expected or 'a built-in game'}."
+                )
+        # Shards from release 0.1.0 have no `target` array, so the game outcome is used instead.
+        return {
+            name: archive["score" if name == "target" and name not in archive else name]
+            for name in (_OPENSPIEL_DTYPES if openspiel else _DTYPES)
+        }
+
+
+def _validate(
+    path: Path, arrays: Mapping[str, Array], dtypes: Mapping[str, type], row_shapes: Mapping[str, tuple[int, ...]]
+) -> None:
     rows = arrays["game"].shape[:1]
-    shapes = {"observation": (*rows, height, width), "policy": (*rows, width)}
-    shapes |= dict.fromkeys(("score", "target"), (*rows, players))
     for name, array in arrays.items():
-        if array.shape != shapes.get(name, rows) or array.dtype != _DTYPES[name]:
+        if array.shape != (*rows, *row_shapes.get(name, ())) or array.dtype != dtypes[name]:
             raise WorkloadError(f"The {name} array in the data file {path} has the wrong shape or type.")
         if array.dtype == np.float16 and not bool(np.isfinite(array).all()):
             raise WorkloadError(f"The {name} array in the data file {path} contains NaN or infinite values.")
-    return Positions(**arrays)

@@ -9,13 +9,16 @@ from pathlib import Path
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from executors.engines.positions import Position
 from executors.game_records import importer
-from executors.workloads import games, selfplay, shards
+from executors.workloads import games, recorder, shards
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
 from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
+from executors.workloads.games.openspiel import OpenSpielGame
+from executors.workloads.games.openspiel_view import OpenSpielView
 
 
 def read(path: Path, number: int) -> list[Position]:
@@ -28,11 +31,40 @@ def read(path: Path, number: int) -> list[Position]:
     config, count = shard_info
     if number > count:
         raise WorkloadError(f"There is no game {number} in the file; the last game is number {count}.")
-    game = games.load(config)
-    rows = shards.read(path, config, game.height, game.width, game.players)
+    game = games.load(config, shards.openspiel_game(path))
+    rows = shards.read_for(path, game)
     game_starts = np.flatnonzero(np.diff(rows.game, prepend=rows.game[0] - 1))
     start, end = np.append(game_starts, len(rows))[number - 1 :][:2]
-    return _build_game_positions(game, rows.take(np.arange(start, end)))
+    rows = rows.take(np.arange(start, end))
+    if isinstance(game, DropK):
+        return _build_game_positions(game, rows)
+    assert isinstance(rows, shards.OpenSpielPositions)  # `read_for` returns these for an OpenSpiel game.
+    return _replay_openspiel_game(game, rows)
+
+
+def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions) -> list[Position]:
+    """Replay the recorded moves. The moves of the random opening have neither a policy nor an estimate."""
+    actions = rows.moves[rows.moves != shards.NO_ACTION].tolist()
+    states, view = [game.start(1)], OpenSpielView(game)
+    for action in actions:
+        if action not in states[-1].choices[0]:
+            raise WorkloadError(f"Move {len(states)} of the recorded game is illegal in {game.openspiel}.")
+        states.append(game.step(states[-1], np.array([action])))
+    opening_plies = len(actions) - len(rows)
+    movers = np.concatenate([state.mover for state in states[opening_plies:-1]])
+    estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply, movers)
+    positions = [
+        replace(
+            view.position(state), move=view.cells(action), text=f"{view.move_names(state)[action]} (random opening)"
+        )
+        for state, action in zip(states, actions[:opening_plies], strict=False)
+    ]
+    for row, (state, action) in enumerate(zip(states[opening_plies:-1], actions[opening_plies:], strict=True)):
+        policy, is_legal = np.zeros(game.actions), rows.choices[row] != shards.NO_ACTION
+        policy[rows.choices[row, is_legal]] = rows.policy[row, is_legal]
+        value = () if np.isnan(estimates[row]).any() else shares(np.roll(estimates[row], movers[row]))
+        positions.append(replace(view.with_move(state, action, policy), value=value))
+    return [*positions, replace(view.position(states[-1]), value=shares(game.scores(states[-1])[0]))]
 
 
 def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]:
@@ -44,7 +76,7 @@ def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]
     states = Drop.join([states, game.step(last_state, action)])
     actions = np.argmax(np.diff(states.heights, axis=0), 1)
     movers = game.mover(states)
-    estimates = selfplay.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
+    estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
     outcome = np.roll(rows.score[-1], movers[-2])
     grid = Grid(game)
     return [

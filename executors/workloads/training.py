@@ -31,8 +31,11 @@ from executors.workloads.contract import (
 )
 from executors.workloads.nn import net
 from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.layers import ResidualNet
 from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HIDDEN, NetSpec
 from executors.workloads.nn.optimizer import Optimizer
+from executors.workloads.search import IMPOSSIBLE
+from executors.workloads.shards import NO_ACTION
 
 CHECKPOINT = "training.pt"
 #: A checkpoint written with a different optimizer, for example by an earlier release, is not resumed.
@@ -52,7 +55,7 @@ EXAMINED = 1024  # Number of positions used to compute diagnostics after trainin
 class Trainer:
     """Holds a network, its optimizer and the current step of the learning rate schedule."""
 
-    def __init__(self, network: net.Net, window: Window, chosen: argparse.Namespace, steps: int) -> None:
+    def __init__(self, network: ResidualNet, window: Window, chosen: argparse.Namespace, steps: int) -> None:
         self.network = network
         self.window = window
         self.chosen = chosen
@@ -120,14 +123,22 @@ class Trainer:
         self.network.load_state_dict(state["weights"])
 
 
-def losses(network: net.Net, observation: Tensor, policy: Tensor, score: Tensor) -> tuple[Tensor, Tensor]:
+def losses(
+    network: ResidualNet, observation: Tensor, policy: Tensor, score: Tensor, choices: Tensor | None = None
+) -> tuple[Tensor, Tensor]:
     """Return the batch's mean cross-entropy losses for the policy and the scores, in nats."""
     logits, log_scores = network(observation)
-    log_policy = torch.log_softmax(logits, 1)
-    return -(policy * log_policy).sum(1).mean(), -(score * log_scores).sum(1).mean()
+    return -(policy * _log_policy(logits, choices)).sum(1).mean(), -(score * log_scores).sum(1).mean()
 
 
-def validate(network: net.Net, window: Window) -> dict[str, str]:
+def _log_policy(logits: Tensor, choices: Tensor | None = None) -> Tensor:
+    """Return the log probabilities of all actions, or of the legal actions ``choices`` if they are known."""
+    if choices is not None:
+        logits = logits.gather(1, choices.long().clamp(min=0)).masked_fill(choices == NO_ACTION, float(IMPOSSIBLE))
+    return torch.log_softmax(logits, 1)
+
+
+def validate(network: ResidualNet, window: Window) -> dict[str, str]:
     """Return the validation losses of the network and of a constant baseline. Empty without validation data."""
     rows = len(window.validation[0])
     if rows == 0:
@@ -137,22 +148,24 @@ def validate(network: net.Net, window: Window) -> dict[str, str]:
     with torch.inference_mode():
         for start in range(0, rows, VALIDATION_CHUNK):
             chunk = [tensor[start : start + VALIDATION_CHUNK].to(window.device) for tensor in window.validation]
-            sums += torch.stack(losses(network, chunk[0], chunk[1], chunk[2])).cpu() * len(chunk[0])
+            sums += torch.stack(losses(network, *chunk)).cpu() * len(chunk[0])
     metrics = {}
     for number, (name, loss) in enumerate(zip(("policy", "value"), (sums / rows).tolist(), strict=True), start=1):
         baseline = window.training[number].mean(0).clamp(min=1e-6).log()
+        if name == "policy" and len(window.validation) > 3:
+            baseline = -(window.validation[3] != NO_ACTION).sum(1, keepdim=True).log()  # Uniform over legal actions.
         metrics[f"validation_{name}_loss"] = f"{loss:.4f}"
         metrics[f"constant_{name}_loss"] = f"{float(-(window.validation[number] * baseline).sum(1).mean()):.4f}"
     return metrics
 
 
-def condition(network: net.Net, window: Window) -> dict[str, str]:
+def condition(network: ResidualNet, window: Window) -> dict[str, str]:
     """Return diagnostics that the loss does not show: dead units in the score head, and the policy entropy."""
     observation = window.training[0][:EXAMINED].to(window.device)
     network.eval()
     with torch.inference_mode():
         logits, _ = network(observation)
-        log_policy = torch.log_softmax(logits, 1)
+        log_policy = _log_policy(logits, *(choices[:EXAMINED].to(window.device) for choices in window.training[3:]))
         entropy = float(-(log_policy.exp() * log_policy).sum(1).mean())
         dead = int(net.dead_units(network, observation).sum())
     return {"dead_units": f"{dead} of {SCORE_HIDDEN}", "policy_entropy": f"{entropy:.3f}"}
@@ -161,7 +174,7 @@ def condition(network: net.Net, window: Window) -> dict[str, str]:
 def parser() -> Arguments:
     """Build the command-line parser for the training workload."""
     arg_parser = Arguments("training", "Train a network on self-play data.")
-    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_game()
     arg_parser.add_argument(
         "--data", type=Path, action="append", default=[], help="self-play shard file; may be repeated"
     )
@@ -201,11 +214,11 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         arg_parser.error(f"expected 1 to {MAX_SHARDS} data files, got {len(paths)}")
     selected_device = devices.select(args.device)
     device = net.prepare(args.threads, selected_device.kind)
-    game = games.load(args.config)
+    game = games.load(args.config, args.openspiel)
     if args.init:
         network, previous_steps = net.load(args.init, game)
     else:
-        spec = NetSpec(game.key, args.channels, args.blocks)
+        spec = NetSpec.of(game, args.channels, args.blocks)
         network, previous_steps = net.untrained(game, spec, args.seed), 0
     window = Window.load(game, paths, args.validation_share, device, args.policy_temperature)
     steps = args.steps or (args.epochs or 2) * window.steps_per_epoch(args.batch_size)
@@ -213,7 +226,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     job = Job.open(args.job_dir)
     job.total = {"steps": steps, "samples": steps * min(args.batch_size, len(window))}
     checkpoint_path = job.checkpoint / CHECKPOINT
-    fingerprint = _training_fingerprint(args, net.encode(network, previous_steps), len(window))
+    fingerprint = _training_fingerprint(args, net.encode(network, previous_steps, graph=False), len(window))
     if checkpoint_path.exists():
         state = _load_checkpoint(checkpoint_path)
         # Resuming a checkpoint made with different arguments or data would produce the wrong model.
@@ -253,7 +266,7 @@ def _load_checkpoint(path: Path) -> dict[str, Any]:
 
 
 def _training_fingerprint(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
-    ignored_arguments = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init"}
+    ignored_arguments = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init", "openspiel"}
     settings = {name: str(value) for name, value in sorted(vars(args).items()) if name not in ignored_arguments}
     return hashlib.sha256(json.dumps([OPTIMIZER, settings, rows]).encode() + initial_model).hexdigest()
 

@@ -33,7 +33,7 @@ from ringrift_cluster.fleet.node_service import ServiceFailed, report_progress, 
 
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
-TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx"})
+TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx", "openspiel"})
 #: Free space that an installation needs, including the downloads.
 BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_500 * 10**6, 9_000 * 10**6
 _CHECK_CUDA = (

@@ -5,10 +5,16 @@ from __future__ import annotations
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.boards import CONFIGS, board
 from executors.workloads.games.dropk import DropK
+from executors.workloads.games.openspiel import OpenSpielGame
 
 
-def load(key: str) -> DropK:
-    """Return the game for a config key such as ``hex8_3p``. Raises WorkloadError if the key is unknown."""
+def load(key: str, openspiel: str = "") -> DropK | OpenSpielGame:
+    """Return the built-in game for a config key such as ``hex8_3p``, or the OpenSpiel game if one is named.
+
+    Raises WorkloadError if the game is unknown or unsupported.
+    """
+    if openspiel:
+        return OpenSpielGame(key, openspiel)
     config = CONFIGS.get(key)
     if config is None:
         raise WorkloadError(f"Unknown game config {key!r}; expected one of: {', '.join(CONFIGS)}.")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self, TypeVar, runtime_checkable
 
 import numpy as np
 from numpy.typing import NDArray
@@ -36,7 +36,7 @@ class State:
 class Symmetry:
     """A board symmetry, as permutations: ``new[i] = old[cells[i]]`` and ``new[a] = old[actions[a]]``.
 
-    ``cells`` is int64 [height * width] and indexes the flattened observation. ``actions`` is int64 [actions].
+    ``cells`` is int64 [height * width] and indexes the flattened board. ``actions`` is int64 [actions].
     """
 
     cells: Array
@@ -49,14 +49,17 @@ S = TypeVar("S", bound=State)
 class Game(Protocol[S]):
     """The rules of a game, applied to a batch of positions at a time.
 
-    An observation is an int8 array [batch, height, width] of cell codes. The code is -1 for a cell outside the board,
-    and otherwise 0 <= code < ``codes``. The width equals the number of actions, and action ``a`` corresponds to column
-    ``a``. Seats are numbered from 0 in turn order.
+    Seats are numbered from 0. A player may move several times in a row.
     """
 
     @property
     def key(self) -> str:
         """The config key, such as ``connect4_2p``."""
+        ...
+
+    @property
+    def openspiel(self) -> str:
+        """OpenSpiel's game string, such as ``hex(board_size=7)``. Empty for a built-in game."""
         ...
 
     @property
@@ -70,9 +73,6 @@ class Game(Protocol[S]):
 
     @property
     def width(self) -> int: ...
-
-    @property
-    def codes(self) -> int: ...
 
     @property
     def longest(self) -> int:
@@ -89,11 +89,6 @@ class Game(Protocol[S]):
         """The board's symmetries, excluding the identity."""
         ...
 
-    @property
-    def winning_lines(self) -> Array:
-        """The lines that win the game, as int64 [lines, cells per line] indices into the flattened observation."""
-        ...
-
     def start(self, count: int) -> S:
         """Return a batch of ``count`` initial positions."""
         ...
@@ -106,24 +101,16 @@ class Game(Protocol[S]):
         """Return the mask of legal actions that win immediately for the player to move, bool [batch, actions]."""
         ...
 
-    def lines(self, state: S) -> tuple[Array, Array]:
-        """Measure how complete the lines through each action's target cell are.
-
-        Returns two float arrays [batch, actions]: one for the player to move and one for the opponents. Lines that can
-        no longer be completed are ignored.
-        """
-        ...
-
     def step(self, state: S, action: Array) -> S:
         """Apply one legal action per game, int64 [batch]. Finished games ignore their action."""
         ...
 
     def observe(self, state: S) -> Array:
-        """Return observations, int8 [batch, height, width], from the perspective of the player to move."""
+        """Return the network inputs [batch, ..., height, width] for the player to move."""
         ...
 
     def identity(self, state: S) -> Array:
-        """Return a hash of each position, uint64 [batch]. Different positions collide with probability 2**-64."""
+        """Return a hash of each position, uint64 [batch]. Equal hashes imply equal observations."""
         ...
 
     def mover(self, state: S) -> Array:
@@ -136,6 +123,32 @@ class Game(Protocol[S]):
 
     def scores(self, state: S) -> Array:
         """Return the scores by seat, float32 [batch, players]. Rows sum to 1 and are valid only for finished games."""
+        ...
+
+
+@runtime_checkable
+class LineGame(Game[Any], Protocol):
+    """A game that is won by completing a line, which allows a specialized network and a tunable heuristic.
+
+    An observation is an int8 array [batch, height, width] of cell codes. The code is -1 for a cell outside the board,
+    and otherwise 0 <= code < ``codes``. The width equals the number of actions, and action ``a`` corresponds to column
+    ``a``. The seats move in strict rotation.
+    """
+
+    @property
+    def codes(self) -> int: ...
+
+    @property
+    def winning_lines(self) -> Array:
+        """The lines that win the game, as int64 [lines, cells per line] indices into the flattened observation."""
+        ...
+
+    def lines(self, state: S) -> tuple[Array, Array]:
+        """Measure how complete the lines through each action's target cell are.
+
+        Returns two float arrays [batch, actions]: one for the player to move and one for the opponents. Lines that can
+        no longer be completed are ignored.
+        """
         ...
 
 

@@ -11,6 +11,7 @@ from executors.workloads.games.base import Array, State, Symmetry
 from executors.workloads.games.boards import OFF_BOARD, Board
 
 NOBODY = -1
+NEIGHBORS_AT_A_TIME = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +34,7 @@ class Drop(State):
 
 
 class DropK:
-    """The rules of drop-k, implementing ``Game[Drop]``.
+    """The rules of drop-k, implementing ``LineGame``.
 
     Observation codes: -1 is outside the board, 0 is empty, 1 is the cell where the column's next disc lands, 2 is a
     disc of the player to move, 3 is a disc of the next player, and so on.
@@ -41,6 +42,7 @@ class DropK:
 
     def __init__(self, key: str, board: Board, k: int, players: int) -> None:
         self.key = key
+        self.openspiel = ""
         self.players = players
         self.actions = self.width = board.width
         self.height = board.height
@@ -62,14 +64,10 @@ class DropK:
             neighbors = np.delete(np.array(lines), k - 1, 1)
             self._neighbor_cells[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
         self._k = k
+        self._chunk = NEIGHBORS_AT_A_TIME // (8 * len(board.directions) * board.width)
         self._completes = _line_completion_table(k)
         self._empty = np.full(self._sentinel + 1, OFF_BOARD, np.int8)
         self._empty[[cell for column in board.columns for cell in column]] = 0
-        # For each player to move, maps a cell value (0 to `players`, then OFF_BOARD) to its observation code.
-        self._observation_codes = np.array(
-            [[0, *((seat - mover) % players + 2 for seat in range(players)), OFF_BOARD] for mover in range(players)],
-            np.int8,
-        )
         self._hash_keys = np.random.default_rng(0).integers(2**64, size=(self._sentinel + 1, players), dtype=np.uint64)
         self.preference = 1.0 / (1.0 + np.abs(self._columns - (board.width - 1) / 2))
         self.symmetries = (Symmetry(np.array(board.mirror()), self._columns[::-1].copy()),)
@@ -87,11 +85,18 @@ class DropK:
         return (state.heights < self._capacity) & ~self.done(state)[:, None]
 
     def winning(self, state: Drop) -> Array:
-        return self._completes_line(state, self._landing_cells[self._columns, state.heights]) & self.legal(state)
+        landing, mover = self._landing(state), self.mover(state)
+        # Chunks keep the index arrays in the processor's cache.
+        wins = [
+            self._completes_line(state.cells[rows], mover[rows], landing[rows])
+            for rows in (slice(start, start + self._chunk) for start in range(0, max(len(landing), 1), self._chunk))
+        ]
+        mask: Array = np.concatenate(wins) & self.legal(state)
+        return mask
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
-        landing = self._landing_cells[self._columns, state.heights]
-        neighbors = self._neighbor_cell_contents(state, landing)
+        landing = self._landing(state)
+        neighbors = self._neighbor_cell_contents(state.cells, landing)
         free = _pack_bits(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
         progress = [
@@ -106,7 +111,7 @@ class DropK:
         # For a finished game, the move writes OFF_BOARD to the sentinel cell, which changes nothing.
         landing = np.where(active, self._landing_cells[action, state.heights[rows, action]], self._sentinel)
         seat = self.mover(state)
-        won = self._completes_line(state, landing[:, None])[:, 0] & active
+        won = self._completes_line(state.cells, seat, landing[:, None])[:, 0] & active
         cells, heights = state.cells.copy(), state.heights.copy()
         cells[rows, landing] = np.where(active, seat + 1, OFF_BOARD)
         heights[rows, action] += active
@@ -119,8 +124,11 @@ class DropK:
         )
 
     def observe(self, state: Drop) -> Array:
-        codes = self._observation_codes[self.mover(state)[:, None], state.cells]
-        codes[np.arange(len(codes))[:, None], self._landing_cells[self._columns, state.heights]] = 1
+        # Arithmetic on int8 is vectorized, which makes it several times faster than a table lookup for each cell.
+        cells, mover = state.cells, self.mover(state).astype(np.int8)[:, None]
+        wraps = (cells <= mover).view(np.int8) * np.int8(self.players)
+        codes: Array = cells + (wraps + (1 - mover)) * (cells > 0).view(np.int8)
+        codes.reshape(-1)[self._landing(state) + (np.arange(len(codes)) * codes.shape[1])[:, None]] = 1
         return codes[:, :-1].reshape(-1, self.height, self.width)
 
     def restore(self, observation: Array) -> Drop:
@@ -154,18 +162,23 @@ class DropK:
         wins = state.winner[:, None] == np.arange(self.players)
         return np.where((state.winner == NOBODY)[:, None], np.float32(1 / self.players), wins.astype(np.float32))
 
-    def _completes_line(self, state: Drop, landing: Array) -> Array:
+    def _landing(self, state: Drop) -> Array:
+        """Return the cell in which each column's next disc lands, int64 [batch, columns]."""
+        cells: Array = self._landing_cells.take(state.heights + self._columns * self._landing_cells.shape[1])
+        return cells
+
+    def _completes_line(self, cells: Array, mover: Array, landing: Array) -> Array:
         """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
-        own_discs = (
-            self._neighbor_cell_contents(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
-        )
+        own_discs = self._neighbor_cell_contents(cells, landing) == (mover + 1).astype(np.int8)[:, None, None]
         completes_line: Array = np.logical_or.reduce(self._completes.take(_pack_bits(own_discs)))
         return completes_line
 
-    def _neighbor_cell_contents(self, state: Drop, landing: Array) -> Array:
+    def _neighbor_cell_contents(self, cells: Array, landing: Array) -> Array:
         """Return the contents of the cells on either side of each ``landing`` cell, int8 [directions, batch, n, 8]."""
-        row_offsets = np.arange(len(landing)) * state.cells.shape[1]
-        neighbors: Array = state.cells.ravel().take(self._neighbor_cells.take(landing, 1) + row_offsets[:, None, None])
+        indices = self._neighbor_cells.take(landing, 1)
+        by_position = indices.reshape(len(indices), len(landing), 8 * landing.shape[1])
+        by_position += (np.arange(len(landing)) * cells.shape[1])[:, None]
+        neighbors: Array = cells.ravel().take(indices)
         return neighbors
 
     @cached_property

@@ -13,7 +13,7 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 import numpy as np
 import onnxruntime
 
-from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
 from executors.workloads.games.boards import OFF_BOARD
 from executors.workloads.nn.compiled_stem import existing_cells, first_layer
 from executors.workloads.nn.lines import stem_shape
@@ -35,7 +35,7 @@ class Compiled:
     number of threads. Raises KeyError or ValueError if the weights do not match ``spec``.
     """
 
-    def __init__(self, game: AnyGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
+    def __init__(self, game: LineGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
         for name, shape in _weight_shapes(game, spec).items():
             if weights[name].shape != shape:
                 raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
@@ -66,7 +66,7 @@ class Compiled:
         return logits, scores
 
 
-def _weight_shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
+def _weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     """Return the expected shape of each weight tensor, by name."""
     channels = spec.channels
     shapes: dict[str, tuple[int, ...]] = {
@@ -92,7 +92,7 @@ def _weight_shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     return shapes
 
 
-def _build_graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
+def _build_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     """Build the ONNX equivalent of `net.Net`, with each batch normalization folded into the preceding convolution.
 
     All intermediate tensors have the batch as their last axis, so each operation is a multiplication by a constant

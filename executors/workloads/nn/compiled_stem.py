@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
 from executors.workloads.games.boards import OFF_BOARD
 from executors.workloads.nn.lines import LineTables
 from executors.workloads.nn.modelfile import DISCS
@@ -13,7 +13,7 @@ from executors.workloads.nn.onnx_graph import FLOAT32, Graph
 DENSE = 100  # On boards with at most this many cells, the first convolution is a single dense matrix product.
 
 
-def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str:
+def first_layer(graph: Graph, game: LineGame, kernel: Array, seats: Array) -> str:
     """Add the first convolution to the graph. Its output is [cells, channels, batch], possibly with axes merged."""
     input_indices, weight = _stem_indices_and_weights(game, kernel[:, : game.codes], seats)
     if kernel.shape[1] > game.codes:
@@ -30,7 +30,7 @@ def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str
     return graph.add("MatMul", dense.reshape(-1, dense.shape[2]), "inputs")
 
 
-def _add_line_count_planes(graph: Graph, game: AnyGame, lines: LineTables, cell_inputs: str) -> str:
+def _add_line_count_planes(graph: Graph, game: LineGame, lines: LineTables, cell_inputs: str) -> str:
     """Add the unweighted counts of the lines through each empty cell, [cells, seats * kinds, batch], to the graph.
 
     ``own`` holds the inputs of each cell: its one-hot code (omitting the empty code) and the seat to move.
@@ -49,12 +49,12 @@ def _add_line_count_planes(graph: Graph, game: AnyGame, lines: LineTables, cell_
     return graph.add("Mul", graph.shaped(line_counts, cells, len(lines.weights)), free)
 
 
-def existing_cells(game: AnyGame) -> Array:
+def existing_cells(game: LineGame) -> Array:
     """Return the int64 indices of the cells in the bounding rectangle that are part of the board."""
     return np.flatnonzero(game.observe(game.start(1)) != OFF_BOARD)
 
 
-def _stem_indices_and_weights(game: AnyGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
+def _stem_indices_and_weights(game: LineGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
     """Return the first convolution's input indices, int64 [cells, n], and weights, [cells, channels, n].
 
     ``seats`` [players, channels, height, 1] is a bias selected by the seat to move. The inputs of `Compiled` have no

@@ -15,7 +15,7 @@ from torch.nn import functional
 from executors.workloads import shards
 from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import AnyGame, Array
-from executors.workloads.shards import Positions
+from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions
 
 #: Maximum number of validation positions, sampled across all validation games. Evaluating more would take longer than a
 #: short training job.
@@ -75,14 +75,17 @@ class Window:
         cls, game: AnyGame, paths: Sequence[Path], share: float, device: torch.device, temperature: float = 1
     ) -> Window:
         """Load all shards. Raises WorkloadError if a shard is missing or invalid, or if there are no positions."""
-        parts = [shards.read(path, game.key, game.height, game.width, game.players) for path in paths]
+        parts = [shards.read_for(path, game) for path in paths]
         return cls(game, Positions.join(parts), share, device, temperature)
 
     def __len__(self) -> int:
         return len(self.training[0])
 
-    def batch(self, seed: int, step: int, size: int) -> tuple[Tensor, Tensor, Tensor]:
+    def batch(self, seed: int, step: int, size: int) -> tuple[Tensor, ...]:
         """Return the batch for one step. Each position is used once per epoch, with a random symmetry applied.
+
+        A batch holds observations, policy targets and score targets. For an OpenSpiel game it also holds the actions to
+        which the policy targets refer.
 
         The batch depends only on (seed, step, size), so a resumed job continues exactly as if it had not stopped.
         """
@@ -91,14 +94,18 @@ class Window:
         batches = rows // size
         epoch, batch_index = divmod(step, batches)
         index = _shuffled_epoch_rows(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
-        observation, policy, score = (tensor[index] for tensor in self.training)
+        observation, policy, score, *sparse = (tensor[index] for tensor in self.training)
         symmetry_count = len(self.symmetries) + 1
         symmetry_ids = torch.randint(symmetry_count, (size,), generator=_seeded_random_generator(seed, 2 * step + 1))
         for symmetry_id, (cells, actions) in enumerate(self.symmetries, start=1):
             selected = symmetry_ids == symmetry_id
-            observation[selected] = observation[selected].flatten(1)[:, cells].view_as(observation[selected])
-            policy[selected] = policy[selected][:, actions]
-        return observation.to(self.device), policy.to(self.device), score.to(self.device)
+            observation[selected] = observation[selected].flatten(-2)[..., cells].view_as(observation[selected])
+            if sparse:
+                choices = sparse[0][selected]
+                sparse[0][selected] = torch.where(choices == NO_ACTION, choices, actions.argsort().int()[choices])
+            else:
+                policy[selected] = policy[selected][:, actions]
+        return tuple(tensor.to(self.device) for tensor in (observation, policy, score, *sparse))
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
@@ -122,6 +129,11 @@ def _seeded_random_generator(seed: int, stream: int) -> torch.Generator:
     return torch.Generator().manual_seed(int(seed_hash[0] >> np.uint64(1)))
 
 
-def _positions_to_tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, Tensor, Tensor]:
+def _positions_to_tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, ...]:
     policy = torch.from_numpy(positions.policy).float() ** (1 / temperature)
-    return torch.from_numpy(positions.observation), functional.normalize(policy, p=1), torch.from_numpy(score).float()
+    tensors = (
+        torch.from_numpy(positions.observation),
+        functional.normalize(policy, p=1),
+        torch.from_numpy(score).float(),
+    )
+    return (*tensors, torch.from_numpy(positions.choices)) if isinstance(positions, OpenSpielPositions) else tensors

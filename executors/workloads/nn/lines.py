@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported AnyGame
 from executors.workloads.nn.modelfile import DISCS, LANDING, STEM, NetSpec
 
 #: Only lines with at most this many missing discs are counted.
@@ -34,7 +34,7 @@ class LineTables:
     weights: Array
 
     @classmethod
-    def of(cls, game: AnyGame) -> LineTables:
+    def of(cls, game: LineGame) -> LineTables:
         count, length = game.winning_lines.shape
         cells = np.zeros((count, game.height * game.width), np.float32)
         np.put_along_axis(cells, game.winning_lines, 1, 1)
@@ -46,6 +46,6 @@ class LineTables:
         return cls(cells, worth, length - lacking + (length + 1) * playable, np.tile(weights, game.players))
 
 
-def stem_shape(game: AnyGame, spec: NetSpec) -> tuple[int, int]:
+def stem_shape(game: LineGame, spec: NetSpec) -> tuple[int, int]:
     """Return the number of input planes and the kernel size of the network's first convolution."""
     return (game.codes + game.players * len(KINDS), 1) if spec.lines else (game.codes, STEM)

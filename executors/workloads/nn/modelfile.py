@@ -16,17 +16,18 @@ from typing import Any
 import numpy as np
 
 from executors.workloads.contract import WorkloadError, read_bounded
-from executors.workloads.games.base import Array
+from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.games.boards import CONFIGS
 
-FORMAT = 1
+#: Format 2 adds the OpenSpiel game and the ONNX graph. Models of the built-in games keep format 1.
+FORMAT, OPENSPIEL_FORMAT = 1, 2
 MAX_CHANNELS, MAX_BLOCKS = 512, 64
 STEM = 7  # Kernel size of the first convolution, which covers every line of four through the center cell.
 POLICY_MAPS, SCORE_MAPS, SCORE_HIDDEN = 16, 16, 32
 LANDING = 1  # Observation code of the cell where the column's next disc lands.
 DISCS = 2  # Observation codes from this value up are discs. The disc count determines whose turn it is.
 MAX_MODEL_BYTES = 1 << 30
-_STORAGE_DTYPES = {"FloatStorage": np.float32, "LongStorage": np.int64}
+_STORAGE_DTYPES = {"FloatStorage": np.float32, "LongStorage": np.int64, "ByteStorage": np.uint8}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,7 @@ class NetSpec:
     ``rows``: whether the network has a bias for each board row and seat to move. Models from release 0.1 do not.
     ``lines``: whether the network receives line features, and its blocks use column and board averages. Releases before
     feature level 3 cannot read models with ``lines``.
+    ``openspiel``: the OpenSpiel game that the network plays. Such a network has neither ``rows`` nor ``lines``.
     """
 
     config: str
@@ -43,19 +45,29 @@ class NetSpec:
     blocks: int
     rows: bool = True
     lines: bool = False
+    openspiel: str = ""
+
+    @classmethod
+    def of(cls, game: AnyGame, channels: int, blocks: int, *, lines: bool = False) -> NetSpec:
+        """Return the spec of a new network for a game."""
+        return cls(game.key, channels, blocks, rows=not game.openspiel, lines=lines, openspiel=game.openspiel)
 
     def description(self) -> dict[str, object]:
         """Return the spec for a model file, omitting disabled features so that older releases can read it."""
-        return {name: value for name, value in asdict(self).items() if value is not False}
+        return {name: value for name, value in asdict(self).items() if value is not False and value != ""}
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """The contents of a model file. ``steps`` is the number of optimizer steps that the weights were trained for."""
+    """The contents of a model file. ``steps`` is the number of optimizer steps that the weights were trained for.
+
+    ``graph`` is the network in ONNX format. Only models of OpenSpiel games contain one.
+    """
 
     spec: NetSpec
     steps: int
     weights: Mapping[str, Array]
+    graph: bytes = b""
 
 
 def read(path: Path, config: str) -> Model:
@@ -82,7 +94,17 @@ def read(path: Path, config: str) -> Model:
         raise WorkloadError(f"The weights in the model {path} do not match its declared architecture.")
     if not all(bool(np.isfinite(weight).all()) for weight in weights.values()):
         raise WorkloadError(f"The model {path} has NaN or infinite weights; train it again.")
-    return Model(spec, steps, weights)
+    graph = content.get("graph")
+    return Model(spec, steps, weights, graph.tobytes() if isinstance(graph, np.ndarray) else b"")
+
+
+def read_for(path: Path, game: AnyGame) -> Model:
+    """Read a model file like `read`, and also check that it was made for the same rules."""
+    model = read(path, game.key)
+    if model.spec.openspiel != game.openspiel:
+        theirs, ours = (rules or "a built-in game" for rules in (model.spec.openspiel, game.openspiel))
+        raise WorkloadError(f"The model {path} plays {theirs}, not {ours}; check --openspiel.")
+    return model
 
 
 class _RestrictedUnpickler(pickle.Unpickler):
@@ -124,9 +146,10 @@ def _rebuild_tensor(storage: Array, offset: int, shape: tuple[int, ...], strides
 
 
 def _parse_spec(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
-    if content.get("format") != FORMAT:
+    if content.get("format") not in (FORMAT, OPENSPIEL_FORMAT):
         raise WorkloadError(
-            f"The model {path} has format {content.get('format')!r}, but this release supports only format {FORMAT}."
+            f"The model {path} has format {content.get('format')!r}, "
+            f"but this release supports only formats {FORMAT} and {OPENSPIEL_FORMAT}."
         )
     spec_fields, steps = content.get("spec"), content.get("steps")
     try:
@@ -137,6 +160,7 @@ def _parse_spec(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
     for name, (size, limit) in sizes.items():
         if type(size) is not int or not 0 <= size <= limit:
             raise WorkloadError(f"The model {path} specifies {size!r} {name}; expected 0 to {limit}.")
-    if spec.config not in CONFIGS or type(steps) is not int or steps < 0:
+    has_game = type(spec.config) is type(spec.openspiel) is str and (spec.openspiel or spec.config in CONFIGS)
+    if not has_game or type(steps) is not int or steps < 0:
         raise WorkloadError(f"The model {path} does not specify a valid game config and training step count.")
     return spec, steps

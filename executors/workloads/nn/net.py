@@ -1,40 +1,45 @@
-"""A small residual network that maps an observation to action logits and a predicted score for each seat."""
+"""Creates, saves and loads the networks, which map an observation to action logits and a score for each seat."""
 
 from __future__ import annotations
 
-import copy
 import io
 from dataclasses import asdict
 from pathlib import Path
+from typing import cast
 
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
-from torch.nn.utils.fusion import fuse_conv_bn_eval
 
 from executors.storage.durable_files import write_atomically
 from executors.workloads import devices
 from executors.workloads.contract import WorkloadError
-from executors.workloads.games.base import AnyGame, Array
+from executors.workloads.games.base import AnyGame, Array, LineGame  # noqa: F401 - 0.3.0 exported Array
+from executors.workloads.games.openspiel import OpenSpielGame
 from executors.workloads.nn import modelfile
+from executors.workloads.nn.device_network import DeviceNetwork
+from executors.workloads.nn.general import GeneralNet
+from executors.workloads.nn.layers import (  # noqa: F401 - 0.3.0 exported BoardMeans
+    Block,
+    BoardMeans,
+    Convolution,
+    ResidualNet,
+    mean_max_pool,
+    zero_outputs,
+)
 from executors.workloads.nn.lines import LineTables, stem_shape
-from executors.workloads.nn.modelfile import DISCS, FORMAT, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
+from executors.workloads.nn.modelfile import (  # noqa: F401 - 0.3.0 exported the sizes of the score head
+    DISCS,
+    FORMAT,
+    OPENSPIEL_FORMAT,
+    POLICY_MAPS,
+    SCORE_HIDDEN,
+    SCORE_MAPS,
+    NetSpec,
+)
 from executors.workloads.search import Network
 
 ALIVE = 0.01  # A unit that is active in a smaller fraction of positions is considered dead.
-
-
-class Convolution(nn.Module):
-    """A convolution that preserves height and width, followed by batch normalization."""
-
-    def __init__(self, inputs: int, outputs: int, size: int) -> None:
-        super().__init__()
-        self.convolution = nn.Conv2d(inputs, outputs, size, padding=size // 2, bias=False)
-        self.norm = nn.BatchNorm2d(outputs)
-
-    def forward(self, features: Tensor) -> Tensor:
-        normalised: Tensor = self.norm(self.convolution(features))
-        return normalised
 
 
 class LinePlanes(nn.Module):
@@ -53,54 +58,22 @@ class LinePlanes(nn.Module):
     def forward(self, planes: Tensor) -> Tensor:
         codes = planes.flatten(2)
         kinds = (self.worth @ codes @ self.cells.T)[:, :, None] == self.sums[:, None]
-        line_counts = kinds.flatten(1, 2).float() @ self.cells
+        line_counts = kinds.flatten(1, 2).to(codes.dtype) @ self.cells
         features = torch.cat([codes, line_counts * self.weights[:, None] * codes[:, :DISCS].sum(1, keepdim=True)], 1)
         return features.view(*features.shape[:2], *planes.shape[2:]).contiguous(memory_format=torch.channels_last)
 
 
-class BoardMeans(nn.Module):
-    """Gives each cell the mean features of its column and of the board, which would take many convolutions to reach."""
-
-    def __init__(self, channels: int) -> None:
-        super().__init__()
-        self.column = nn.Linear(channels, channels, bias=False)
-        self.board = nn.Linear(channels, channels, bias=False)
-
-    def forward(self, features: Tensor) -> Tensor:
-        columns = features.permute(0, 2, 3, 1).mean(1, keepdim=True)
-        context: Tensor = self.column(columns) + self.board(columns.mean(2, keepdim=True))
-        return context.permute(0, 3, 1, 2)
-
-
-class Block(nn.Module):
-    """A residual block with two 3x3 convolutions."""
-
-    def __init__(self, channels: int, *, overview: bool) -> None:
-        super().__init__()
-        self.first = Convolution(channels, channels, 3)
-        self.second = Convolution(channels, channels, 3)
-        self.overview = BoardMeans(channels) if overview else None
-
-    def forward(self, features: Tensor) -> Tensor:
-        hidden: Tensor = self.first(features)
-        if self.overview:
-            hidden = hidden + self.overview(features)
-        hidden = self.second(functional.relu(hidden, inplace=True))
-        return functional.relu(hidden + features, inplace=True)
-
-
-class Net(nn.Module):
-    """The policy and value network for one game.
+class Net(ResidualNet):
+    """The policy and value network for a drop-k game.
 
     Each column's logit is computed from the sums and maxima of feature maps over that column, so patterns learned in
-    one column apply to all columns. Scores are computed from the means and maxima of feature maps over the board,
-    because a head with separate weights for each cell overfits on a few hundred games.
+    one column apply to all columns.
 
     Each row has a bias for each seat. When no other moves remain, the row of a threat and the turn order determine
     which player is forced to fill the cell below the threat.
     """
 
-    def __init__(self, game: AnyGame, spec: NetSpec) -> None:
+    def __init__(self, game: LineGame, spec: NetSpec) -> None:
         super().__init__()
         self.spec = spec
         self.codes = game.codes
@@ -112,15 +85,8 @@ class Net(nn.Module):
         self.blocks = nn.Sequential(*(Block(spec.channels, overview=spec.lines) for _ in range(spec.blocks)))
         self.policy_maps = nn.Conv2d(spec.channels, POLICY_MAPS, 1)
         self.policy = nn.Conv1d(2 * POLICY_MAPS, 1, 1)
-        self.score_maps = nn.Conv2d(spec.channels, SCORE_MAPS, 1)
-        self.score_hidden = nn.Linear(2 * SCORE_MAPS, SCORE_HIDDEN)
-        self.score = nn.Linear(SCORE_HIDDEN, game.players)
-        # Zero the output layers so that an untrained network predicts uniform distributions. Random outputs would
-        # mislead the search.
-        for head in (self.policy, self.score):
-            nn.init.zeros_(head.weight)
-            assert head.bias is not None
-            nn.init.zeros_(head.bias)
+        self.add_score_head(spec.channels, game.players)
+        zero_outputs(self.policy, self.score)
 
     def forward(self, observation: Tensor) -> tuple[Tensor, Tensor]:
         """Map int8 observations [batch, height, width] to logits [batch, actions] and log scores [batch, players].
@@ -128,28 +94,17 @@ class Net(nn.Module):
         Score 0 belongs to the player to move, score 1 to the next player, and so on. Illegal actions are not masked.
         """
         codes = torch.arange(self.codes, dtype=torch.int8, device=observation.device)
-        planes = (observation[..., None] == codes).to(torch.float32).permute(0, 3, 1, 2)
+        planes = (observation[..., None] == codes).to(self.score.weight.dtype).permute(0, 3, 1, 2)
         features = self.stem(self.lines(planes))
         if self.spec.rows:
             features = features + self.rows[(observation >= DISCS).sum((1, 2)) % len(self.rows)]
         features = self.blocks(functional.relu(features, inplace=True))
         maps = functional.relu(self.policy_maps(features))
         logits = self.policy(torch.cat([maps.sum(2), maps.amax(2)], 1))[:, 0]
-        hidden = functional.relu(self.score_hidden(_mean_max_pool(self.score_maps(features))))
-        return logits, functional.log_softmax(self.score(hidden), 1)
-
-    def kernels(self) -> list[Tensor]:
-        """Return the weights of the residual blocks' convolutions, each of which feeds a batch normalization."""
-        return [layer.convolution.weight for layer in self.blocks.modules() if isinstance(layer, Convolution)]
+        return logits, self.log_scores(features)
 
 
-def _mean_max_pool(maps: Tensor) -> Tensor:
-    """Apply ReLU and return the mean and maximum of each feature map over the board."""
-    maps = functional.relu(maps).flatten(2)
-    return torch.cat([maps.mean(2), maps.amax(2)], 1)
-
-
-def _score_head_inputs(net: Net, observation: Tensor) -> Tensor:
+def _score_head_inputs(net: ResidualNet, observation: Tensor) -> Tensor:
     """Return the input features of the score head for the given observations."""
     captured: list[Tensor] = []
     handle = net.score_maps.register_forward_hook(lambda layer, inputs, output: captured.append(inputs[0]))
@@ -163,13 +118,13 @@ def _dead_unit_mask(active: Tensor) -> Tensor:
     return active.float().mean(0) < ALIVE
 
 
-def dead_units(net: Net, observation: Tensor) -> Tensor:
+def dead_units(net: ResidualNet, observation: Tensor) -> Tensor:
     """Return a mask, bool [SCORE_HIDDEN], of the score head's hidden units that are dead on these observations."""
-    return _dead_unit_mask(net.score_hidden(_mean_max_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
+    return _dead_unit_mask(net.score_hidden(mean_max_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
 
 
 @torch.no_grad()
-def revive(net: Net, observation: Tensor, seed: int) -> None:
+def revive(net: ResidualNet, observation: Tensor, seed: int) -> None:
     """Reinitialize the units of the score head that are dead on these observations.
 
     A ReLU unit that is never positive receives no gradient, so further training cannot recover it. The new weights
@@ -182,7 +137,7 @@ def revive(net: Net, observation: Tensor, seed: int) -> None:
     if bool(dead.any()):
         _reinitialize_units(net.score_maps, features.movedim(1, -1).flatten(0, -2), dead, generator)
         net.score_hidden.weight[:, dead.repeat(2)] = 0
-    pooled = _mean_max_pool(net.score_maps(features))
+    pooled = mean_max_pool(net.score_maps(features))
     dead = _dead_unit_mask(net.score_hidden(pooled) > 0)
     if bool(dead.any()):
         _reinitialize_units(net.score_hidden, pooled, dead, generator)
@@ -202,11 +157,11 @@ def _reinitialize_units(layer: nn.Conv2d | nn.Linear, inputs: Tensor, dead: Tens
     layer.bias[dead] = -(inputs @ weight.T).median(0).values
 
 
-def untrained(game: AnyGame, spec: NetSpec, seed: int) -> Net:
+def untrained(game: AnyGame, spec: NetSpec, seed: int) -> ResidualNet:
     """Create an untrained network in evaluation mode. A seed always gives the same weights on one build of torch."""
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
-        net = Net(game, spec)
+        net = Net(game, spec) if isinstance(game, LineGame) else GeneralNet(cast(OpenSpielGame, game), spec)
     return net.eval().to(memory_format=torch.channels_last)  # type: ignore[call-overload, no-any-return]
 
 
@@ -223,44 +178,38 @@ def half_precision(device: torch.device) -> torch.dtype:
     return torch.float16 if is_old_gpu else torch.bfloat16
 
 
-def playing(net: Net, device: torch.device) -> Network:
-    """Return an inference function for use by the search. It runs in half precision on a GPU."""
-    inference_net = copy.deepcopy(net).eval()
-    for module in list(inference_net.modules()):
-        for name, child in module.named_children():
-            if isinstance(child, Convolution):
-                setattr(module, name, fuse_conv_bn_eval(child.convolution, child.norm))
-    inference_net = inference_net.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
-    precision = half_precision(device)
-
-    def infer(observation: Array) -> tuple[Array, Array]:
-        with torch.inference_mode(), torch.autocast(device.type, precision):
-            logits, log_scores = inference_net(torch.from_numpy(observation).to(device))
-        return logits.float().cpu().numpy(), log_scores.float().exp().cpu().numpy()
-
-    return infer
+def playing(net: ResidualNet, device: torch.device) -> Network:
+    """Return an inference function for use by the search. It runs in half precision."""
+    return DeviceNetwork(net, device, half_precision(device))
 
 
-def encode(net: Net, steps: int) -> bytes:
-    """Serialize a network as a model file. ``steps`` is the number of optimizer steps that it was trained for."""
+def encode(net: ResidualNet, steps: int, *, graph: bool = True) -> bytes:
+    """Serialize a network as a model file. ``steps`` is the number of optimizer steps that it was trained for.
+
+    Without ``graph``, the result omits the ONNX graph, whose bytes can depend on the machine.
+    """
     # Use contiguous copies so that equal weights give identical bytes regardless of their memory layout.
     weights = {name: value.detach().cpu().contiguous() for name, value in net.state_dict().items()}
+    content = {"format": FORMAT, "spec": net.spec.description(), "steps": steps, "weights": weights}
+    if isinstance(net, GeneralNet) and graph:
+        onnx_graph = torch.frombuffer(bytearray(net.export()), dtype=torch.uint8)
+        content |= {"format": OPENSPIEL_FORMAT, "graph": onnx_graph}
     buffer = io.BytesIO()
-    torch.save({"format": FORMAT, "spec": net.spec.description(), "steps": steps, "weights": weights}, buffer)
+    torch.save(content, buffer)
     return buffer.getvalue()
 
 
-def save(path: Path, net: Net, steps: int) -> None:
+def save(path: Path, net: ResidualNet, steps: int) -> None:
     """Write a model file atomically."""
     write_atomically(path, encode(net, steps))
 
 
-def load(path: Path, game: AnyGame) -> tuple[Net, int]:
+def load(path: Path, game: AnyGame) -> tuple[ResidualNet, int]:
     """Load a model file and return the network and the number of optimizer steps that it was trained for.
 
     Raises WorkloadError if the file is missing, is not a valid model, or belongs to another game.
     """
-    model = modelfile.read(path, game.key)
+    model = modelfile.read_for(path, game)
     net = untrained(game, model.spec, 0)
     try:
         net.load_state_dict({name: torch.from_numpy(weight) for name, weight in model.weights.items()})

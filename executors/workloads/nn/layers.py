@@ -1,0 +1,91 @@
+"""The layers that the networks of all games share."""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+
+from executors.workloads.nn.modelfile import SCORE_HIDDEN, SCORE_MAPS, NetSpec
+
+
+class Convolution(nn.Module):
+    """A convolution that preserves height and width, followed by batch normalization."""
+
+    def __init__(self, inputs: int, outputs: int, size: int) -> None:
+        super().__init__()
+        self.convolution = nn.Conv2d(inputs, outputs, size, padding=size // 2, bias=False)
+        self.norm = nn.BatchNorm2d(outputs)
+
+    def forward(self, features: Tensor) -> Tensor:
+        normalised: Tensor = self.norm(self.convolution(features))
+        return normalised
+
+
+class BoardMeans(nn.Module):
+    """Gives each cell the mean features of its column and of the board, which would take many convolutions to reach."""
+
+    def __init__(self, channels: int) -> None:
+        super().__init__()
+        self.column = nn.Linear(channels, channels, bias=False)
+        self.board = nn.Linear(channels, channels, bias=False)
+
+    def forward(self, features: Tensor) -> Tensor:
+        columns = features.permute(0, 2, 3, 1).mean(1, keepdim=True)
+        context: Tensor = self.column(columns) + self.board(columns.mean(2, keepdim=True))
+        return context.permute(0, 3, 1, 2)
+
+
+class Block(nn.Module):
+    """A residual block with two convolutions."""
+
+    def __init__(self, channels: int, *, overview: bool, size: int = 3) -> None:
+        super().__init__()
+        self.first = Convolution(channels, channels, size)
+        self.second = Convolution(channels, channels, size)
+        self.overview: nn.Module | None = BoardMeans(channels) if overview else None
+
+    def forward(self, features: Tensor) -> Tensor:
+        hidden: Tensor = self.first(features)
+        if self.overview:
+            hidden = hidden + self.overview(features)
+        hidden = self.second(functional.relu(hidden, inplace=True))
+        return functional.relu(hidden + features, inplace=True)
+
+
+class ResidualNet(nn.Module):
+    """The base class of the policy and value networks: residual blocks and a score head.
+
+    Scores are computed from the means and maxima of feature maps over the board, because a head with separate weights
+    for each cell overfits on a few hundred games.
+    """
+
+    spec: NetSpec
+    blocks: nn.Sequential
+
+    def add_score_head(self, channels: int, players: int) -> None:
+        self.score_maps = nn.Conv2d(channels, SCORE_MAPS, 1)
+        self.score_hidden = nn.Linear(2 * SCORE_MAPS, SCORE_HIDDEN)
+        self.score = nn.Linear(SCORE_HIDDEN, players)
+
+    def log_scores(self, features: Tensor) -> Tensor:
+        """Return the log scores [batch, players]. Score 0 belongs to the player to move, score 1 to the next seat."""
+        hidden = functional.relu(self.score_hidden(mean_max_pool(self.score_maps(features))))
+        return functional.log_softmax(self.score(hidden).float(), 1)
+
+    def kernels(self) -> list[Tensor]:
+        """Return the weights of the residual blocks' convolutions, each of which feeds a batch normalization."""
+        return [layer.convolution.weight for layer in self.blocks.modules() if isinstance(layer, Convolution)]
+
+
+def zero_outputs(*layers: nn.Conv1d | nn.Conv2d | nn.Linear) -> None:
+    """Zero output layers, so that an untrained network predicts uniform distributions and cannot mislead the search."""
+    for layer in layers:
+        for parameter in layer.parameters():
+            nn.init.zeros_(parameter)
+
+
+def mean_max_pool(maps: Tensor) -> Tensor:
+    """Apply ReLU and return the mean and maximum of each feature map over the board."""
+    maps = functional.relu(maps).flatten(2)
+    return torch.cat([maps.mean(2), maps.amax(2)], 1)

@@ -1,0 +1,122 @@
+"""Converts the plies of self-play games into training positions with score targets."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from executors.workloads.engines import Decision
+from executors.workloads.games.base import AnyGame, Array, State
+from executors.workloads.games.openspiel import OpenSpielState
+from executors.workloads.shards import NO_ACTION, OpenSpielPositions, Positions, concatenate_padded
+
+SEARCH_SHARE = 0.1  # Weight of each ply's search estimate in the score target, which averages over about 10 plies.
+
+
+class Recorder:
+    """Buffers the plies of games in progress and converts finished games into training positions."""
+
+    def __init__(self, game: AnyGame, seed: int, count: int) -> None:
+        self.game = game
+        self.seed = seed
+        self._plies: list[dict[str, Array]] = []
+        self._scores = np.zeros((count, game.players), np.float16)
+        self._started = np.zeros(count, np.bool_)
+        self._finished = np.zeros(count, np.bool_)
+        no_games = np.zeros(0, np.int64)
+        self.add(game.start(0), Decision(no_games, np.zeros((0, game.actions))), no_games)
+
+    def add(self, state: State, decision: Decision, number: Array) -> None:
+        """Record one ply for each game whose ID is in ``number``."""
+        search_score = np.full(len(number), np.nan) if decision.score is None else decision.score
+        columns = {
+            "observation": self.game.observe(state),
+            "policy": decision.policy.astype(np.float16),
+            "mover": self.game.mover(state),
+            "game": number,
+            "search_score": search_score.astype(np.float32),
+        }
+        if isinstance(state, OpenSpielState):
+            choices = _action_matrix(state.choices.tolist())
+            plies = zip(state.states, decision.action, self._started[number], strict=True)
+            moves = [[action] if started else [*position.history(), action] for position, action, started in plies]
+            policy = np.take_along_axis(columns["policy"], choices, 1) * (choices != NO_ACTION)
+            columns |= {"policy": policy, "choices": choices, "moves": _action_matrix(moves)}
+        self._started[number] = True
+        self._plies.append(columns)
+
+    def finish(self, number: Array, scores: Array) -> None:
+        self._finished[number] = True
+        self._scores[number] = scores
+
+    def drain(self) -> Positions:
+        """Remove and return the positions of all finished games, ordered by game and then by ply."""
+        columns = {name: concatenate_padded([ply[name] for ply in self._plies]) for name in self._plies[0]}
+        finished = self._finished[columns["game"]]
+        self._plies = [{name: column[~finished] for name, column in columns.items()}]
+        order = np.flatnonzero(finished)[np.argsort(columns["game"][finished], kind="stable")]
+        columns = {name: column[order] for name, column in columns.items()}
+        game, mover, search_score = columns["game"], columns.pop("mover"), columns.pop("search_score")
+        seats = (np.arange(self.game.players) + mover[:, None]) % self.game.players
+        starts = np.flatnonzero(np.diff(game, prepend=-1))
+        ply = np.arange(len(game)) - np.repeat(starts, np.diff(np.append(starts, len(game))))
+        score = np.take_along_axis(self._scores[game], seats, 1)
+        return (OpenSpielPositions if self.game.openspiel else Positions)(
+            **columns,
+            score=score,
+            target=targets(score.astype(np.float32), search_score, ply, mover).astype(np.float16),
+            ply=ply.astype(np.int32),
+            seed=np.full(len(game), self.seed, np.int64),
+        )
+
+
+def _action_matrix(rows: list[list[int]]) -> Array:
+    """Return lists of actions as an int32 matrix that is padded with NO_ACTION."""
+    matrix = np.full((len(rows), max(map(len, rows), default=1)), NO_ACTION, np.int32)
+    for matrix_row, actions in zip(matrix, rows, strict=True):
+        matrix_row[: len(actions)] = actions
+    return matrix
+
+
+def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None) -> Array:
+    """Compute the score targets [rows, players] for training, starting with the player to move.
+
+    ``score`` is the game outcome, and ``belief`` [rows] is the search's estimate for the player to move. Each target
+    mixes SEARCH_SHARE of that estimate with the next ply's target, or with the outcome on the last ply. A late blunder
+    therefore has less effect on the targets of early positions. If a ply was not searched, its target is the outcome.
+
+    ``mover`` [rows] is the seat to move. Without it, the seats are assumed to move in strict rotation.
+    """
+    target = score.copy()
+    is_last_ply = np.append(ply[1:] == 0, True)
+    seats = _seats_in_next_row(score, ply, mover)
+    for turn in range(int(ply.max(initial=-1)), -1, -1):
+        rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
+        following = np.take_along_axis(target[(rows + 1) % len(target)], seats[rows], 1)
+        next_target = np.where(is_last_ply[rows, None], score[rows], following)
+        mover_estimate, opponent_targets = belief[rows, None], next_target[:, 1:]
+        sums = opponent_targets.sum(1, keepdims=True)
+        opponent_shares = np.where(sums > 0, opponent_targets / np.maximum(sums, 1e-6), 1 / opponent_targets.shape[1])
+        target[rows] = (1 - SEARCH_SHARE) * next_target + SEARCH_SHARE * np.concatenate(
+            [mover_estimate, (1 - mover_estimate) * opponent_shares], 1
+        )
+    return target
+
+
+def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None) -> Array:
+    """Recover the search estimates [rows, players], starting with the player to move, by inverting `targets`.
+
+    Positions that were not searched get NaN.
+    """
+    is_last_ply = np.append(ply[1:] == 0, True)
+    following = np.take_along_axis(np.roll(target, -1, 0), _seats_in_next_row(score, ply, mover), 1)
+    next_target = np.where(is_last_ply[:, None], score, following)
+    estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
+    return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
+
+
+def _seats_in_next_row(score: Array, ply: Array, mover: Array | None) -> Array:
+    """Return the column that each player of a row has in the next row, int64 [rows, players]."""
+    mover = ply if mover is None else mover
+    players = score.shape[1]
+    columns: Array = (np.arange(players) + (mover - np.roll(mover, -1))[:, None]) % players
+    return columns
