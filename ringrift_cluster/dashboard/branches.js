@@ -92,7 +92,7 @@ function roundsSection(population) {
   const { rounds } = population;
   return h("section", { class: "part" },
     h("h2", null, rounds.length ? `${capitalize(spellNumber(rounds.length))} ${rounds.length === 1 ? "round" : "rounds"} of matches` : "The members have not played each other yet"),
-    h("p", { class: "dim" }, `Population-based training varies ${formatRanges(population)}. Elo is relative to the mean of all members.`),
+    h("p", { class: "dim" }, `Population-based training (experimental) varies ${formatRanges(population)}. Elo is relative to the mean of all members.`),
     rounds.length > 0 && table(["After", "Members, strongest first", "Outcome"], [...rounds].reverse().map((round) => [
       `${formatHours(round.gpu_hours)} GPU-hours`,
       round.members.length ? h("ul", null, round.members.map((member) => h("li", null, `${member.branch.split(".").at(-1)} ${signed(member.elo)} ± ${number(2 * member.stderr)}`, h("span", { class: "dim" }, formatSettings(member.settings))))) : "all members had the same champion, or no games were played",

@@ -123,7 +123,10 @@ def population(
     size: Annotated[int, Option(help="Number of branches in the population.", min=2, max=MAX_MEMBERS)] = 4,
     name: Annotated[str, Option(help="Name of the population.")] = "population",
 ) -> None:
-    """Tune settings with population-based training."""
+    """Tune settings with population-based training (experimental).
+
+    It has not yet beaten a well-chosen fixed setting in a real run. To compare fixed settings, use `branch start`.
+    """
     ranges = dict(name_and_value(text, "--vary") for text in vary)
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
     call.emit(call.client.population_start(request), lambda result: _format_population_started(result, config, name))
@@ -135,6 +138,7 @@ def _format_population_started(result: PopulationStarted, config: str, name: str
     if result.repeat:
         yield "the population already exists; no new members were started"
     yield f"{format_count(len(result.members), 'member')} with {result.gpu_hours:g} GPU hours in total"
+    yield "population-based training is experimental: it has not yet beaten a well-chosen fixed setting"
     yield f"ringrift-node branch show {config} {name}"
 
 
