@@ -137,6 +137,8 @@ class Sizes(Struct, frozen=True):
     foresight: str = "on"
     #: Duration of a self-play job, regardless of machine speed. If 0, a job plays `games_per_job` games.
     job_ms: int = 0
+    #: Number of games that a self-play job plays at a time. If 0, it is `games_per_job`.
+    concurrent_games: int = 0
     stock: int = 2
     elo1: int = 70
     #: Whether the network receives features for the lines that pass through each cell.
@@ -161,7 +163,7 @@ def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig
                 params={
                     "engine": "gumbel-mcts",
                     "simulations": str(sizes.simulations),
-                    "batch": str(sizes.games_per_job),
+                    "batch": str(sizes.concurrent_games or sizes.games_per_job),
                     "opening_plies": str(sizes.selfplay_plies),
                     "foresight": sizes.foresight,
                 },
@@ -323,6 +325,7 @@ def fleet_hyperparameters(board: str, players: int) -> Sizes:
         harness="gumbel-mcts",
         harness_simulations=64,
         job_ms=600_000,
+        concurrent_games=1_024,
         stock=1,
         elo1=35,
     )
