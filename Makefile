@@ -59,7 +59,7 @@ $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 
 $(STAMP): $(DEMO)
 	@echo "== installing the test dependencies"
-	$(call install,demo$(comma)dev)
+	$(call install,demo$(comma)dev$(comma)openspiel)
 	@touch $@
 
 demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promotions 2 --minutes 20")
@@ -120,7 +120,7 @@ constraints: ## update constraints.txt to the newest allowed versions; run make 
 	rm -rf .venv-newest
 	$(PYTHON) -m venv .venv-newest
 	grep '^torch==' constraints.txt > .venv-newest/torch.txt
-	.venv-newest/bin/python -m pip install --quiet -c .venv-newest/torch.txt -e '.[bench,demo,dev]'
+	.venv-newest/bin/python -m pip install --quiet -c .venv-newest/torch.txt -e '.[bench,demo,dev,openspiel]'
 	.venv-newest/bin/python -m pip freeze --exclude-editable | sed -E 's/\+[a-z0-9.]+$$//' > .venv-newest/versions.txt
 	{ sed -n '/^#/p' constraints.txt; cat .venv-newest/versions.txt; } > .venv-newest/constraints.txt
 	mv .venv-newest/constraints.txt constraints.txt
@@ -128,7 +128,7 @@ constraints: ## update constraints.txt to the newest allowed versions; run make 
 
 lowest: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest
-	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]'
+	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]' 'open-spiel>=2,<3'
 	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
 
 fleet: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
@@ -181,6 +181,10 @@ fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests 
 
 learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates
 	$(LONG_TESTS)
+
+openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to an hour (ARGS="othello --minutes 5" learns one)
+	$(LONG_TESTS)
+	$(BIN)/python -m tests.bench.openspiel $(ARGS)
 
 bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)

@@ -61,7 +61,7 @@ export function board(position, previous, label, pick) {
       return svg("g", { transform: `translate(${center.map((value) => value.toFixed(1)).join(" ")})` },
         svg("path", { class: "cell", d: outline }),
         probability >= MIN_PROBABILITY && svg("path", { class: "policy", d: outline, "fill-opacity": (0.1 + 0.5 * probability).toFixed(2) }),
-        cellContent(symbol, labels.get(name)),
+        cellContent(symbol, probability >= MIN_PROBABILITY && symbol === "." ? "" : labels.get(name)),
         probability >= MIN_PROBABILITY && symbol === "." && svg("text", { class: "on-cell", y: 4, "text-anchor": "middle" }, `${Math.round(100 * probability)}%`),
         lastMove.has(name) && svg("path", { class: "last", d: outline }),
         move.has(name) && svg("path", { class: "move", d: outline }),

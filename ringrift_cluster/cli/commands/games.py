@@ -15,6 +15,7 @@ from executors.engines import positions
 from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
+from ringrift_cluster.cli.commands.create_game import create
 from ringrift_cluster.cli.commands.play import play
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
@@ -38,7 +39,8 @@ from ringrift_cluster.protocol.games import GamesFile, ShownGame
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 
-app = Group(help="View, import or remove games, or play against a model.")
+app = Group(help="Train a new game, play against a model, or view, import or remove recorded games.")
+app.command("create")(create)
 app.command("play")(play)
 app.command("remove")(remove_games)
 

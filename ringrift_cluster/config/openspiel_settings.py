@@ -1,0 +1,110 @@
+"""The settings that `games create` gives to an OpenSpiel game: job templates, and a pipeline sized from the game."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from executors.engines.openspiel_rules import GameFacts
+from ringrift_cluster.config.settings_profiles import Sizes, builtin_job_templates, game_config
+from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.templates import Template
+from statemachine.types import Needs
+
+#: The stage parameter that holds OpenSpiel's game string, and the prefix of the templates' names.
+OPENSPIEL = "openspiel"
+GIB = 1 << 30
+#: Size of the observations in a training window on GPUs. Loading a window takes about three times as much memory.
+WINDOW_BYTES = 3 * GIB
+#: Number of times that training samples each new position.
+SAMPLES_PER_POSITION = 4
+
+
+def job_templates() -> dict[str, Template]:
+    """Return the templates by name. They differ from those of the built-in games only in `--openspiel`."""
+    return {
+        f"{OPENSPIEL}-{name}": replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}"))
+        for name, template in builtin_job_templates(nice=5).items()
+    }
+
+
+def pipeline(facts: GameFacts, sizes: Sizes, *, gpu: bool = False) -> GameConfig:
+    """Return the game config that trains an OpenSpiel game."""
+    needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=8 * GIB) if gpu else Needs(cpu_slots=1)
+    config = game_config(sizes, needs, replace(needs, ram_bytes=16 * GIB) if gpu else needs)
+
+    def with_game(stage: Stage) -> Stage:
+        return replace(stage, template=f"{OPENSPIEL}-{stage.template}", params={**stage.params, OPENSPIEL: facts.rules})
+
+    if not gpu:
+        # With the default amounts, these matches would take more CPU time than self-play and training together.
+        gate = replace(config.gate, watch_games=2 * sizes.floor_games, rating_games=2 * sizes.floor_games)
+        config = replace(config, gate=gate)
+    parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
+    return replace(
+        config,
+        initial=with_game(config.initial),
+        **{name: replace(part, stage=with_game(part.stage)) for name, part in parts.items()},
+    )
+
+
+def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
+    """Return the default hyperparameters. Amounts are chosen in positions and converted with the game's length."""
+
+    def games(positions: int, most: int = 10**7) -> int:
+        return min(max(positions // facts.plies, 8), most)
+
+    group = 2 if facts.players == 2 else 2 * facts.players
+    games_per_job = games(4_000, most=256)
+    groups_per_job = max(games(3_000, most=200) // group, 4)
+    sizes = Sizes(
+        players=facts.players,
+        weight=10,
+        channels=32,
+        blocks=3,
+        games_per_job=games_per_job,
+        simulations=16,
+        games_between=2 * games_per_job,
+        window_games=8 * games_per_job,
+        window_growth=50,
+        steps=1000 * facts.plies * SAMPLES_PER_POSITION // 128,
+        batch_size=128,
+        learning_rates={0: "0.004", games(150_000): "0.002", games(450_000): "0.001"},
+        groups_per_job=groups_per_job,
+        floor_games=groups_per_job * group,
+        cap_games=8 * groups_per_job * group,
+        baseline_games=groups_per_job * group,
+        opening_plies=2,
+        selfplay_plies=min(facts.plies // 2, 8),
+        # A young network improves its scores long before its policy, so a gate without search would reject it.
+        harness="gumbel-mcts",
+        harness_simulations=8,
+        foresight="off",
+        lines="off",
+        policy_temperature="2",
+        value_weight="1",
+    )
+    if not gpu:
+        return sizes
+    window_positions = min(2_000_000, WINDOW_BYTES // (2 * facts.observation_size))
+    return replace(
+        sizes,
+        channels=96,
+        blocks=8,
+        simulations=64,
+        games_per_job=256,
+        concurrent_games=256,
+        job_ms=120_000,
+        stock=1,
+        games_between=games(window_positions // 8, most=20_000),
+        window_games=games(window_positions, most=160_000),
+        window_growth=0,
+        steps=1000 * facts.plies * SAMPLES_PER_POSITION // 512 + 1,
+        batch_size=512,
+        learning_rates={0: "0.002", games(5_000_000): "0.001", games(50_000_000): "0.0003"},
+        groups_per_job=50,
+        floor_games=200,
+        cap_games=2_000,
+        baseline_games=200,
+        harness_simulations=32,
+        elo1=35,
+    )

@@ -1,0 +1,54 @@
+"""`ringrift-node games create` against an in-process server."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from executors.jobs import templates
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
+from ringrift_cluster.client import Client
+from ringrift_cluster.protocol.decoding import decode_setting
+from statemachine.commands.cluster import RaiseFeatureLevel
+from tests.support.feeding import Voter, services_of
+from tests.support.served import served
+
+HEX = ("--openspiel", "hex( board_size = 3 )")
+
+
+@pytest.mark.parametrize("options", [(), ("--gpu", "--blocks", "0")])
+def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
+    voter = Voter("a", tmp_path)
+    voter.run(RaiseFeatureLevel(3))
+    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
+
+        def create(*words: str, code: int = 0) -> str:
+            result = CliRunner().invoke(app, ["games", "create", *words, *options], env={"RINGRIFT_API": url})
+            assert result.exit_code == code, result.output
+            return result.output
+
+        def settings() -> dict[str, object]:
+            return {row.name: decode_setting(row.name, bytes(row.value).decode()) for row in client.settings().settings}
+
+        before = settings()
+        create("hex3", *HEX, code=EXIT_REFUSED)
+        voter.run(RaiseFeatureLevel(4))
+        assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
+        for name in ("hex.3", "hex 3", "h" * 33):
+            create(name, *HEX, code=EXIT_USAGE)
+        assert settings() == before
+
+        assert json.loads(create("hex3", *HEX, "--json"))["created"]
+        created = settings()
+        for stage in created["config/hex3"].stages.values():
+            assert stage.params["openspiel"] == "hex(board_size=3)"
+            assert set(stage.params) <= templates.used_parameter_names(created[f"template/{stage.template}"])
+            assert stage.needs.gpus == bool(options)
+        assert not json.loads(create("hex3", *HEX, "--json"))["created"]
+        create("hex3", "--openspiel", "othello", code=EXIT_REFUSED)
+        assert settings() == created
