@@ -156,6 +156,9 @@ chaos: $(STAMP) ## run 500 jobs on 4 agents while killing agents, shims, jobs an
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
 	$(LONG_TESTS)
 
+sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes
+	$(BIN)/python -m pytest -q -s --long sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
+
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 

@@ -30,10 +30,9 @@ from statemachine.models.registry import failed_tests_of, participant_model_dige
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
-from statemachine.state import State
+from statemachine.state import DEPENDENTS_LEVEL, State
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
-from statemachine.work.queue import DEPENDENTS_LEVEL
 
 #: Minimum number of concurrent evaluations per gating match. More run if the match needs them to reach its minimum
 #: number of games, or if it is expected to be long.
