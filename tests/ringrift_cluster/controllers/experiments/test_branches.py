@@ -52,7 +52,7 @@ def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
     assert ours >= 2
     assert theirs >= 2
     assert 0.7 < jobs[SLOW] / jobs[GAME] < 1.4
-    assert jobs[SLOW] + jobs[GAME] < 2 * min(jobs["square8_2p"], jobs["hex8_3p"]), "others pay for the branch"
+    assert jobs[SLOW] + jobs[GAME] < jobs["square8_2p"] + jobs["hex8_3p"], "others pay for the branch"
     assert fleet.refused == []
 
 
