@@ -189,6 +189,10 @@ openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to 
 	$(LONG_TESTS)
 	$(BIN)/python -m tests.bench.openspiel $(ARGS)
 
+trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard, Lightning and the Hugging Face Trainer
+	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6'
+	$(BIN)/python -m pytest -q --long trainers tests/trainers
+
 bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)
 	$(LONG_TESTS)

@@ -56,7 +56,9 @@ nav:
       - training/stage-commands.md
       - training/update-code.md
       - training/import.md
+      - training/download.md
       - training/replay-buffer.md
+      - training/loss-curves.md
       - training/promote-models.md
       - training/tournaments.md
       - training/ab-tests.md

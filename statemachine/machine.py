@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from statemachine.artifacts import orphans, removals
+from statemachine.artifacts import imported_models, orphans, removals
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
@@ -23,6 +23,7 @@ from statemachine.commands import Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
+    AddModel,
     DoubtHolder,
     DropHolder,
     ForgetArtifact,
@@ -133,6 +134,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     ReportOrphans: orphans.record_orphan_counts,
     RegisterOrphan: orphans.register_orphaned_file,
     ForgetArtifact: artifact_registry.delete_artifact_record,
+    AddModel: imported_models.add_model,
     RemoveArtifacts: removals.remove_artifacts,
     RecordMatch: matches.record_match,
     VoidMatch: job_lifecycle.void_match,

@@ -11,7 +11,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
-from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, AddModel, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import VoidNodeMatches
@@ -36,6 +36,7 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     KeepModel: "pinning a model and its games",
     ReproduceModel: "reproducing a model",
     AddGames: "adding games",
+    AddModel: "storing the file name of an imported model",
     RemoveArtifacts: "removing files",
     RegisterOrphan: "registering files of another cluster",
 }

@@ -32,6 +32,7 @@ PAGES = frozenset(
         "matches",
         "metrics",
         "models",
+        "outputs",
         "peers",
         "pipeline",
         "probes",

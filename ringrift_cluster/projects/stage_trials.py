@@ -21,6 +21,7 @@ from executors.engines.protocol import BadMove, NoTurn
 from executors.jobs import stage_inputs
 from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import usable_cores
+from executors.tracking.recorder import find_curve_names
 from executors.types import Progress
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
 from ringrift_cluster.projects.passed_trials import PassedTrials
@@ -59,6 +60,8 @@ class StageResult(Struct, frozen=True):
     outputs: tuple[StageFile, ...] = ()
     #: Whether this is the result of an earlier attempt, which was not repeated because nothing had changed.
     reused: bool = False
+    #: The names of the loss curves that the training stage reported. None for other stages.
+    curves: list[str] | None = None
 
 
 class TrialObserver:
@@ -140,6 +143,8 @@ def try_stages(
         result = StageResult(
             stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, file, files
         )
+        if stage.name == "training":
+            result = replace(result, curves=find_curve_names(trial.folder.path, program))
         if passed:
             passed.write(record, result)
         return result

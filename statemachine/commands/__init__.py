@@ -23,7 +23,7 @@ from statemachine.commands import cluster as cluster
 from statemachine.commands import jobs as jobs
 from statemachine.commands import peers as peers
 from statemachine.commands import tokens as tokens
-from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from statemachine.commands.artifacts import AddGames, AddModel, RemoveArtifacts
 from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ResumeGauntlet
@@ -88,6 +88,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     **dict.fromkeys((StartPlan2, StartSearch2, ConfirmSearch), 4),
     ReportCheckpointProblem: 4,
     **dict.fromkeys((JoinEphemeralPeer, CreateEphemeralJoinToken, RevokeJoinToken), 4),
+    AddModel: 4,
     **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
     **dict.fromkeys((ReportOrphans, RegisterOrphan), 4),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),

@@ -68,6 +68,16 @@ class AddGames(Base, frozen=True, tag="games.add"):
     name: Short = ""
 
 
+class AddModel(Base, frozen=True, tag="model.add"):
+    """Register an uploaded model with its file name, from whose extension engines infer the format."""
+
+    digest: Digest
+    size_bytes: Natural
+    config: Annotated[str, Meta(max_length=64)]
+    peer: Id
+    name: Short
+
+
 class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
     """Unregister a file that is no longer needed. Its holders then delete their copies."""
 

@@ -23,6 +23,7 @@ from statemachine.commands import Command, Once, Signed, encode_command
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
+    AddModel,
     DoubtHolder,
     DropHolder,
     ForgetArtifact,
@@ -476,6 +477,8 @@ def _windows(state: State, rng: random.Random) -> Iterator[Command]:
         yield AddWork3(name, "training", rng.choice(CONFIGS), template="run", window_games=rng.randint(1, 99))
     if state.artifacts and rng.random() < 0.1:
         yield RemoveArtifacts("a test", (rng.choice(list(state.artifacts)),))
+    if state.peers and rng.random() < 0.05:
+        yield AddModel(f"{rng.randrange(9):064x}", 5, rng.choice(CONFIGS), rng.choice(list(state.peers)), "net.bin.gz")
 
 
 def _gauntlet_games(state: State) -> Iterator[Command]:

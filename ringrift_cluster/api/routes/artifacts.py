@@ -51,7 +51,7 @@ from statemachine import queries
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import replication
 from statemachine.artifacts.replication import CopyPlan
-from statemachine.commands.artifacts import AddGames, AddHolder, RegisterArtifact, RequestSync
+from statemachine.commands.artifacts import AddGames, AddHolder, AddModel, RegisterArtifact, RequestSync
 from statemachine.errors import Code
 from statemachine.replica import caller_authorization
 from statemachine.schema.artifacts import Artifact
@@ -206,7 +206,7 @@ class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     ] = 0
     name: Annotated[
         str,
-        Meta(max_length=256, description="File name of a games artifact. Jobs infer the format from the extension."),
+        Meta(max_length=256, description="File name of games or of a model. Its extension identifies the format."),
     ] = ""
 
 
@@ -268,10 +268,13 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     # The node registers its copy under its own identity, regardless of who uploaded the artifact.
     call.caller = ANONYMOUS
     caller_authorization.set("")
+    named_model = AddModel(digest, size, query.config, node, query.name)
     if _is_registered_artifact(services, digest) and not query.kind:
-        command: AddHolder | RegisterArtifact | AddGames = AddHolder(digest, node)
+        command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
     elif query.games:
         command = AddGames(digest, size, query.config, node, query.games, query.name)
+    elif query.kind == "model" and query.name and not await feature_level_errors(call, [named_model]):
+        command = named_model
     else:
         kind = query.kind or "file"
         command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)

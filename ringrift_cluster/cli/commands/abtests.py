@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import UNSET, UnsetType
 
 from executors.text import numbers
+from ringrift_cluster.cli.commands.downloads import get_test_games
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.render.format import shorten_digest
@@ -25,6 +26,7 @@ from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.sprt import SprtBounds
 
 app = Group(help="Compare two models, or one model with two search settings.")
+app.command("games")(get_test_games)
 
 PLAYER = (
     "First player: champion, random, a generation such as g12, or a SHA-256 prefix."

@@ -16,6 +16,7 @@ from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
 from ringrift_cluster.cli.commands.create_game import create
+from ringrift_cluster.cli.commands.downloads import get_games
 from ringrift_cluster.cli.commands.play import play
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
@@ -39,8 +40,9 @@ from ringrift_cluster.protocol.games import GamesFile, ShownGame
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 
-app = Group(help="Train a new game, play against a model, or view, import or remove recorded games.")
+app = Group(help="Train a new game, play against a model, or manage recorded games.")
 app.command("create")(create)
+app.command("get")(get_games)
 app.command("play")(play)
 app.command("remove")(remove_games)
 

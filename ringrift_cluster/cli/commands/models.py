@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from pathlib import Path, PurePosixPath
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Annotated
 
 import msgspec
 
-from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
+from executors.game_records import formats
+from executors.storage import directory_archive
+from executors.storage.packed_tree import TreeArchiveError
+from ringrift_cluster.cli.commands.downloads import destination, is_stream
+from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
@@ -25,6 +30,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.client.operations.outputs import format_suffix
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet
@@ -195,33 +201,59 @@ def get(
         str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")
     ] = "",
     out: Annotated[
-        Path | None, Option(help="Output file. Default: CONFIG-GENERATION in the current directory.")
-    ] = None,
+        str, Option(help="A file, a directory, or - for stdout. Default: CONFIG-GENERATION in the current directory.")
+    ] = "",
 ) -> None:
-    """Download a config's champion, or another model."""
+    """Download a config's champion, or another model. A model that is a directory is unpacked."""
     row = call.client.model(model or "champion", ModelQuery(config=config)).model
-    suffix = "".join(PurePosixPath(call.client.artifact(row.digest).artifact.name).suffixes[-1:])
-    file = out or Path(f"{config}-g{row.generation}{suffix}")
-    size = call.client.download(row.digest, file)
-    call.emit(
-        DownloadedModel(str(file), row.digest, row.generation, size), lambda result: [f"{file}: g{result.generation}"]
-    )
+    suffix = format_suffix(call.client.artifact(row.digest).artifact.name)
+    with destination(call, out, f"{config}-g{row.generation}{suffix}") as file:
+        size = call.client.download_output(row.digest, file)
+    if not is_stream(out):
+        call.emit(
+            DownloadedModel(str(file), row.digest, row.generation, size), lambda _: [f"{file}: g{row.generation}"]
+        )
 
 
 @app.command("add")
 def add(
     call: CliContext,
     config: Config,
-    file: Annotated[Path, Argument(help="The model file to import.")],
-    force: ForceConfig = False,
+    file: Annotated[Path, Argument(help="The model to import: a file or a directory.")],
+    force: Annotated[bool, Option("--force", help="Accept a game config that does not exist.")] = False,
 ) -> None:
     """Import a model as a candidate. It is tested like a model that the cluster trained."""
-    if not file.is_file():
+    file = file.expanduser()
+    if not (file.is_file() or file.is_dir()):
         raise fail(f"{file} does not exist or is not a regular file.", EXIT_USAGE)
-    refuse_mistyped_configs(call.client, [config], force=force)
-    digest = call.client.upload(file, kind="model", config=config)
+    with TemporaryDirectory(prefix="ringrift-model-") as folder:
+        try:
+            if problem := _model_content_problem(file):
+                raise fail(f"cannot import {file}: {problem}.", EXIT_USAGE)
+            if not force:
+                refuse_unknown_config(call.client, config)
+            upload = _pack_directory(file, Path(folder)) if file.is_dir() else file
+        except (OSError, TreeArchiveError) as error:
+            raise fail(f"cannot import {file}: {getattr(error, 'strerror', None) or error}.", EXIT_USAGE) from error
+        digest = call.client.upload(upload, kind="model", config=config)
     row = call.client.model(digest).model
     call.emit(row, lambda model: [f"{shorten_digest(model.digest)} is {model.status} g{model.generation} of {config}"])
+
+
+def _model_content_problem(path: Path) -> str:
+    """Return the reason why a file or directory cannot be a model, or an empty string. Raises OSError."""
+    if path.is_file():
+        return formats.content_problem(formats.read_head(path))
+    files = [file for file in path.rglob("*") if file.is_file() and file.stat().st_size]
+    problems = (f"{file.name}: {problem}" for file in files if (problem := _model_content_problem(file)))
+    return next(problems, "" if files else "the directory is empty")
+
+
+def _pack_directory(directory: Path, folder: Path) -> Path:
+    archive = folder / (directory.resolve().name or "model")
+    with archive.open("wb") as output:
+        directory_archive.pack(directory, output)
+    return archive
 
 
 @app.command("promote")

@@ -11,6 +11,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.commands.downloads import format_outputs, get_outputs
 from ringrift_cluster.cli.commands.jobs import jobs_table
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
@@ -40,6 +41,7 @@ from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems
 from statemachine.types import HEX, Needs
 
 app = Group(help="Add, inspect, cancel and retry work items.")
+app.command("get")(get_outputs)
 
 
 @app.command("add")
@@ -241,6 +243,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "reason": "" if row.reason in value.why.sentence else escape_to_one_line(row.reason),
         "counts": format_key_values(row.counts),
         "metrics": format_key_values(row.metrics),
+        "outputs": format_outputs(value),
         "reproduces": _reproduction_text(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from time import sleep
 from typing import Annotated
 
-from executors.text.suggestions import find_similar_names
+from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
@@ -26,12 +26,7 @@ def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bo
     names = sorted(set(configs) - {""})
     if force or not names:
         return
-    try:
-        known = client.elo().configs
-    except (Unreachable, Unavailable):
-        raise
-    except ClientError:
-        return  # The token may be allowed to submit but not to read.
+    known = _known_configs(client)
     for name in names:
         if name not in known and (matches := find_similar_names(name, known, least=TYPO_SIMILARITY)):
             raise fail(
@@ -39,6 +34,26 @@ def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bo
                 "Pass --force to use the name anyway.",
                 EXIT_USAGE,
             )
+
+
+def refuse_unknown_config(client: Client, config: str) -> None:
+    """Exit with a usage error if the cluster has game configs, but not this one."""
+    known = _known_configs(client)
+    if known and config not in known:
+        raise fail(
+            f"the game config {config!r} does not exist (pass --force to use the name anyway)"
+            f"{known_names_hint(config, known)}",
+            EXIT_USAGE,
+        )
+
+
+def _known_configs(client: Client) -> Sequence[str]:
+    try:
+        return list(client.elo().configs)
+    except (Unreachable, Unavailable):
+        raise
+    except ClientError:
+        return ()  # The token may be allowed to submit but not to read.
 
 
 def settled_feature_level(client: Client) -> int:

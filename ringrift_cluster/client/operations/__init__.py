@@ -8,6 +8,7 @@ from ringrift_cluster.client.operations.files import FileOperations
 from ringrift_cluster.client.operations.models import ModelOperations
 from ringrift_cluster.client.operations.nodes import NodeOperations
 from ringrift_cluster.client.operations.orphans import OrphanOperations
+from ringrift_cluster.client.operations.outputs import OutputOperations
 from ringrift_cluster.client.operations.projects import ProjectOperations
 from ringrift_cluster.client.operations.removals import RemovalOperations
 from ringrift_cluster.client.operations.tokens import TokenOperations
@@ -23,6 +24,7 @@ class Operations(
     TournamentOperations,
     BranchOperations,
     FileOperations,
+    OutputOperations,
     RemovalOperations,
     OrphanOperations,
     ProjectOperations,

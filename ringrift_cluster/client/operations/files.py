@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
 from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.paths import path_of
-from ringrift_cluster.client.session import Flow
+from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.artifacts import (
     MAX_UPLOAD_BYTES,
     ArtifactFilter,
@@ -31,6 +32,40 @@ from ringrift_cluster.protocol.problems import ProblemDocument
 PIECE_BYTES = 4 * 1024 * 1024
 
 
+def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
+    """Append an artifact to an open file, verify its digest and return its size in bytes."""
+    import hashlib  # Imported lazily because it loads OpenSSL.
+
+    info = yield from session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
+    size, start, hasher = info.artifact.size_bytes, file.tell(), hashlib.sha256()
+    while (offset := file.tell() - start) < size:
+        response = yield from session.ask(
+            "GET",
+            path_of("artifacts", digest),
+            params={"bring": "true"},
+            headers={"range": f"bytes={offset}-{offset + PIECE_BYTES - 1}"},
+            timeout_s=60.0,
+        )
+        hasher.update(response.body)
+        file.write(response.body)
+    if hasher.hexdigest() != digest:
+        detail = f"the downloaded data does not match the digest {digest}; download the file again"
+        raise Refused(ProblemDocument("digest_mismatch", detail))
+    return size
+
+
+def download_file(session: Session, digest: str, path: Path) -> Flow[int]:
+    """Download an artifact and return its size in bytes. `path` is replaced only by a complete, verified file."""
+    partial_path = path.with_name(f"{path.name}.part")
+    try:
+        with partial_path.open("wb") as file:
+            size = yield from stream_artifact(session, digest, file)
+        partial_path.replace(path)
+    finally:
+        partial_path.unlink(missing_ok=True)
+    return size
+
+
 class FileOperations(Resource):
     @operation
     def artifacts(
@@ -48,7 +83,8 @@ class FileOperations(Resource):
     @operation
     def upload(self, path: Path, *, kind: str = "file", config: str = "") -> Flow[str]:
         """Upload a file in chunks through one node and return its digest. A `model` file becomes a candidate model."""
-        stored = yield from self._upload_chunks(path, {"kind": kind, "config": config} if config else {"kind": kind})
+        query = {"kind": kind, "config": config, "name": path.name[-256:] if kind == "model" else ""}
+        stored = yield from self._upload_chunks(path, {name: value for name, value in query.items() if value})
         return stored.digest
 
     @operation
@@ -106,30 +142,7 @@ class FileOperations(Resource):
     @operation
     def download(self, digest: str, path: Path) -> Flow[int]:
         """Download an artifact to `path` through one node and return its size in bytes."""
-        import hashlib  # Imported lazily because it loads OpenSSL.
-
-        info = yield from self.session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
-        size = info.artifact.size_bytes
-        partial_path, hasher = path.with_name(f"{path.name}.part"), hashlib.sha256()
-        try:
-            with partial_path.open("wb") as file:
-                while (offset := file.tell()) < size:
-                    response = yield from self.session.ask(
-                        "GET",
-                        path_of("artifacts", digest),
-                        params={"bring": "true"},
-                        headers={"range": f"bytes={offset}-{offset + PIECE_BYTES - 1}"},
-                        timeout_s=60.0,
-                    )
-                    hasher.update(response.body)
-                    file.write(response.body)
-            if hasher.hexdigest() != digest:
-                detail = f"the downloaded data does not match the digest {digest}; download the file again"
-                raise Refused(ProblemDocument("digest_mismatch", detail))
-            partial_path.replace(path)
-        finally:
-            partial_path.unlink(missing_ok=True)
-        return size
+        return download_file(self.session, digest, path)
 
     @operation
     def manifest(self, *, limit: int = 100, after: str = "") -> Flow[ManifestList]:

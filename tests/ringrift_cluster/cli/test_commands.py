@@ -296,6 +296,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         ("certs", "browser"),  # test_browser_certificate.py
         ("settings", "remove"),  # test_settings.py
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
+        ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
         ("losses",),  # test_losses.py
         ("doctor",),  # tests/cluster/test_doctor.py
     }  # fmt: skip

@@ -71,8 +71,10 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def test_the_stages_of_a_project_are_tried_on_what_the_ones_before_made(checkout: Path, tmp_path: Path) -> None:
+    (checkout / "train.py").write_text(f"print('Train: loss 0.5 | Val: loss 0.9')\n{PROGRAMS['train.py']}")
     found = manifest.load_project(checkout, sys.executable)
     stages = list(try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True))
+    assert [stage.curves for stage in stages] == [None, None, None, ["loss", "val_loss"], None]
     assert [(stage.stage, stage.problem) for stage in stages] == [
         (name, "") for name in ("initial", "selfplay", "export", "training", "evaluation")
     ]

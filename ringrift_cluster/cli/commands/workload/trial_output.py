@@ -46,6 +46,9 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
         if found.reused:
             success_text = f"passed in the previous attempt, and is unchanged: {summary}"
         self._print(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
+        if found.curves is not None:
+            advice = "none found; print lines such as `step 40 loss 0.5`, or write TensorBoard or CSV files to {out}"
+            self._print(found.stage, f"loss curves: {', '.join(found.curves) or advice}")
 
     def repeat(self) -> None:
         """Print the stages that are still running, if nothing has been printed recently."""

@@ -1,0 +1,49 @@
+"""The route that lists the output files of a work item or a test."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+
+from ringrift_cluster.api.dependencies import READ, CurrentState, Query
+from ringrift_cluster.api.reads import paginate
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.protocol.outputs import OutputFile, OutputFilter, OutputList
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.errors import Code
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.state import State
+
+router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
+
+
+@router.get("/outputs", dependencies=[READ])
+def listing(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
+    """List the output files of a work item or a test.
+
+    Set either `work_id` or `test_id`. The work items of a test are listed newest first, and `limit` counts work items.
+    A page may be empty although `next` is set. To download a file, use `GET /artifacts/{digest}?bring=true`.
+    """
+    if bool(query.work_id) == bool(query.test_id):
+        raise Problem(Code.INVALID, "set exactly one of `work_id` and `test_id`")
+    if query.work_id:
+        item = state.work.get(query.work_id)
+        if item is None:
+            raise Problem(
+                Code.NOT_FOUND, f"no work item {query.work_id!r} is known; its retention period may have expired"
+            )
+        return OutputList(_item_outputs(state, item), "")
+    if query.test_id not in state.plans and query.test_id not in state.gauntlets:
+        raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating match {query.test_id!r} is known")
+    items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
+    return OutputList([output for item in items for output in _item_outputs(state, item)], after)
+
+
+def _item_outputs(state: State, item: Work) -> list[OutputFile]:
+    # The outputs of an unfinished job are its checkpoints.
+    job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED else None
+    files = []
+    for output in job.outputs if job is not None else ():
+        artifact = state.artifacts.get(output.digest)
+        kind, games = artifact.kind if artifact else output.kind, output.counts.get("games", 0)
+        files.append(OutputFile(output.path, output.digest, kind, output.size_bytes, item.work, games, bool(artifact)))
+    return files

@@ -1,0 +1,196 @@
+"""The commands `work get`, `games get` and `abtest games`, and the handling of `--out` for all downloads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+from pathlib import Path, PurePosixPath
+from typing import Annotated, cast
+
+import click
+
+from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.context import (
+    EXIT_NOT_FOUND,
+    EXIT_USAGE,
+    CliContext,
+    Config,
+    Item,
+    fail,
+    warn_unknown_config,
+)
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_count
+from ringrift_cluster.client.operations.outputs import GamesKind
+from ringrift_cluster.protocol.outputs import Downloaded
+from ringrift_cluster.protocol.work import WorkView
+from statemachine.schema.work import WorkStatus
+
+STDOUT = "-"
+#: The maximum number of file names in a message.
+MAX_LISTED_FILES = 10
+
+
+class GameFileKind(StrEnum):
+    GAMES = "games"
+    RECORDS = "records"
+
+
+GamesOut = Annotated[
+    str,
+    Option(
+        help="A directory, or a file such as games.pgn that receives all games, or - for stdout. "
+        "Default: a directory named after the config or test."
+    ),
+]
+Newest = Annotated[
+    int, Option(help="Download only the newest files that contain this many games. Default: all.", min=0)
+]
+
+
+def is_stream(out: str) -> bool:
+    """Return whether `--out` is stdout, a device or a pipe, which cannot be replaced like a file."""
+    return out == STDOUT or Path(out).is_char_device() or Path(out).is_fifo()
+
+
+def _is_directory(out: str) -> bool:
+    return out.endswith("/") or Path(out).expanduser().is_dir()
+
+
+@contextmanager
+def _report_write_errors(target: object) -> Iterator[None]:
+    try:
+        yield
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise fail(f"cannot write {target} ({error.strerror}); choose another --out.", EXIT_USAGE) from error
+
+
+@contextmanager
+def destination(call: CliContext, out: str, default_name: str) -> Iterator[Path]:
+    """Yield the path to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
+    import shutil  # Imported lazily, like tempfile, because all `work` commands load this module.
+    from tempfile import TemporaryDirectory
+
+    if out == STDOUT and call.as_json:
+        raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
+    if is_stream(out):
+        # The temporary file ensures that only verified data reaches the stream.
+        with _report_write_errors(out), TemporaryDirectory(prefix="ringrift-download-") as folder:
+            yield (path := Path(folder, "download"))
+            if path.is_dir():
+                raise fail(f"{default_name} is a directory; specify a path for it with --out.", EXIT_USAGE)
+            if path.exists():
+                with path.open("rb") as source, click.open_file(out, "wb") as stream:
+                    shutil.copyfileobj(source, stream)
+        return
+    path = Path(out).expanduser() / (default_name if _is_directory(out) else "")
+    with _report_write_errors(path):
+        if out.endswith("/"):
+            path.parent.mkdir(parents=True, exist_ok=True)
+        yield path
+
+
+def format_outputs(view: WorkView) -> str:
+    """List a completed item's outputs for `work show`, followed by the command that downloads them."""
+    outputs = view.job.outputs if view.job is not None and view.work.status is WorkStatus.COMPLETED else ()
+    names = [f"{escape_to_one_line(file.path)} ({file.kind}, {format_byte_size(file.size_bytes)})" for file in outputs]
+    return f"{_list_names(names)}; download with `ringrift-node work get {view.work.work}`" if names else ""
+
+
+def get_outputs(
+    call: CliContext,
+    work_id: Item,
+    name: Annotated[str, Argument(help="One output, as listed by `work show`. Default: all outputs.")] = "",
+    out: Annotated[
+        str,
+        Option(
+            help="The target directory. For one output, also a file or - for stdout. "
+            "Default: a directory named after the item, or the current directory for one output."
+        ),
+    ] = "",
+) -> None:
+    """Download the output files of a completed work item."""
+    if not name:
+        if is_stream(out):
+            raise fail(f"--out {out} takes one output; add a name that `work show {work_id}` lists.", EXIT_USAGE)
+        directory = Path(out or work_id.replace("/", "-").lstrip(".") or "outputs").expanduser()
+        with _report_write_errors(directory):
+            result = call.client.download_outputs(work_id, directory)
+    else:
+        outputs = {output.path: output for output in call.client.outputs(work_id).outputs}
+        if (output := outputs.get(name)) is None or not output.stored:
+            problem = "is no longer stored" if output else f"does not exist (outputs: {_list_names([*outputs])})"
+            raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
+        with destination(call, out, PurePosixPath(name).name) as path:
+            result = Downloaded([str(path)], call.client.download_output(output.digest, path), output.games, [])
+    _report(call, result, out)
+
+
+def get_games(
+    call: CliContext,
+    config: Config,
+    out: GamesOut = "",
+    kind: Annotated[
+        GameFileKind | None,
+        Option(help="Only training data (games) or only records. Default: the files that `games list` shows."),
+    ] = None,
+    newest: Newest = 0,
+    test: Annotated[str, Option(help="Only the games of this A/B test, tournament or gating match.")] = "",
+) -> None:
+    """Download the stored games of a config."""
+    warn_unknown_config(call.client, config)
+    _download_games(call, out, config, test, cast("GamesKind | None", kind and kind.value), newest)
+
+
+def get_test_games(
+    call: CliContext,
+    test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
+    out: GamesOut = "",
+    newest: Newest = 0,
+) -> None:
+    """Download the games of an A/B test.
+
+    Games are stored only if the evaluation program writes them to an output of kind `records`.
+    """
+    _download_games(call, out, "", test_id, None, newest)
+
+
+def _download_games(call: CliContext, out: str, config: str, test_id: str, kind: GamesKind | None, newest: int) -> None:
+    def download(path: Path, *, join: bool) -> Downloaded:
+        return call.client.download_games(path, config=config, test_id=test_id, kind=kind, newest=newest, join=join)
+
+    if is_stream(out) or (Path(out).suffix and not _is_directory(out)):
+        with destination(call, out, "games") as path:
+            result = download(path, join=True)
+    else:
+        directory = Path(out or f"{test_id or config}-games".replace("/", "-")).expanduser()
+        with _report_write_errors(directory):
+            result = download(directory, join=False)
+    _report(call, result, out)
+
+
+def _report(call: CliContext, result: Downloaded, out: str) -> None:
+    """Print the result, unless the data went to a stream. Exit with an error if the download is incomplete."""
+    if not is_stream(out):
+        call.emit(result, _format_download)
+    if result.missing:
+        raise fail(
+            f"could not download {_list_names(result.missing)}: expired, removed, or stored only on nodes that are "
+            "down; see `ringrift-node artifacts status`.",
+            EXIT_NOT_FOUND,
+        )
+
+
+def _list_names(names: list[str]) -> str:
+    more = f" and {len(names) - MAX_LISTED_FILES} more" if len(names) > MAX_LISTED_FILES else ""
+    return ", ".join(names[:MAX_LISTED_FILES]) + more or "none"
+
+
+def _format_download(result: Downloaded) -> Iterable[str]:
+    yield from result.files[:MAX_LISTED_FILES]
+    if len(result.files) > MAX_LISTED_FILES:
+        yield "..."
+    games = f", {format_count(result.games, 'game')}" if result.games else ""
+    yield f"downloaded {format_count(len(result.files), 'file')}, {format_byte_size(result.size_bytes)}{games}"

@@ -1,0 +1,189 @@
+"""Operations that download the outputs of work items, and the games of a config or a test."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path, PurePosixPath
+from typing import BinaryIO, Literal
+
+from ringrift_cluster.client.errors import Invalid, NotFound
+from ringrift_cluster.client.operations.files import download_file, stream_artifact
+from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.session import Flow, Session
+from ringrift_cluster.protocol.games import GamesFiles, GamesFilter
+from ringrift_cluster.protocol.outputs import Downloaded, OutputFile, OutputFilter, OutputList
+from ringrift_cluster.protocol.problems import ProblemDocument
+
+GamesKind = Literal["games", "records"]
+#: The formats whose files can be joined, and the bytes that must follow each file's last line.
+_SEPARATORS = {".pgn": b"\n\n", **dict.fromkeys((".jsonl", ".ndjson", ".sgf", ".sgfs", ".epd", ".txt"), b"\n")}
+#: Extensions that only wrap another format.
+_WRAPPER_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".tar")
+
+
+class OutputOperations(Resource):
+    @operation
+    def outputs(self, work_id: str = "", *, test_id: str = "", limit: int = 100, after: str = "") -> Flow[OutputList]:
+        """List the output files of a work item, or of an A/B test, tournament or gating match."""
+        query = OutputFilter(work_id=work_id, test_id=test_id, limit=limit, after=after)
+        return self.session.get("/outputs", OutputList, query)
+
+    @operation
+    def download_output(self, digest: str, path: Path) -> Flow[int]:
+        """Download a model or another output and return its size in bytes. A directory is unpacked at `path`."""
+        return _download_and_unpack(self.session, digest, path)
+
+    @operation
+    def download_outputs(self, work_id: str, directory: Path) -> Flow[Downloaded]:
+        """Download all outputs of a completed work item into a directory, under the names that the job gave them."""
+        page = yield from self.session.get("/outputs", OutputList, OutputFilter(work_id=work_id))
+        if not page.outputs:
+            raise _not_found(f"{work_id} has no outputs; it has not completed, or it produced no files")
+        paths = [directory / _relative_path(file.path) for file in page.outputs]
+        return (yield from _download_separately(self.session, page.outputs, paths))
+
+    @operation
+    def download_games(
+        self,
+        path: Path,
+        *,
+        config: str = "",
+        test_id: str = "",
+        kind: GamesKind | None = None,
+        newest: int = 0,
+        join: bool = False,
+    ) -> Flow[Downloaded]:
+        """Download the stored games of a config, or of a test, into the directory `path`.
+
+        With `join`, `path` is one file that receives all games, oldest first. This requires a text format such as PGN,
+        SGF or JSON Lines. `newest` limits the download to the newest files that contain at least that many games.
+        """
+        files = yield from _list_game_files(self.session, config, test_id, kind, newest)
+        if not files:
+            advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
+            raise _not_found(f"{test_id or config} has no stored {kind or 'games'}{advice}")
+        if join:
+            return (yield from _download_joined(self.session, _select_joinable(files, path), path))
+        paths = [path / f"{file.digest[:12]}-{_relative_path(file.path).name}" for file in files]
+        return (yield from _download_separately(self.session, files, paths))
+
+
+def format_suffix(name: str) -> str:
+    """Return the extension that identifies a file's format, including that of a wrapper, as in `.bin.gz`."""
+    path = PurePosixPath(name)
+    inner = PurePosixPath(path.stem).suffix if path.suffix in _WRAPPER_SUFFIXES else ""
+    return (inner if inner[1:2].isalpha() else "") + path.suffix
+
+
+def _relative_path(name: str) -> Path:
+    """Return a reported output path as a path that cannot leave the target directory."""
+    return Path(*[part for part in name.split("/") if part not in ("", ".", "..")] or ["output"])
+
+
+def _not_found(detail: str) -> NotFound:
+    return NotFound(ProblemDocument("not_found", detail))
+
+
+def _list_game_files(
+    session: Session, config: str, test_id: str, kind: GamesKind | None, newest: int
+) -> Flow[list[OutputFile]]:
+    """Return the game files of a test, or else of a config, oldest first."""
+    files, games, after = list[OutputFile](), 0, ""
+    while True:
+        if test_id:
+            outputs = yield from session.get("/outputs", OutputList, OutputFilter(test_id=test_id, after=after))
+            kinds = (kind,) if kind else ("games", "records")
+            # Reversing the complete list restores the order of the files within each work item.
+            by_item: dict[str, list[OutputFile]] = {}
+            for file in outputs.outputs:
+                by_item.setdefault(file.work_id, []).insert(0, file)
+            page, after = [file for item in by_item.values() for file in item if file.kind in kinds], outputs.next
+        else:
+            query = GamesFilter(config=config, kind=kind, limit=1000, after=after)
+            listing = yield from session.get("/games", GamesFiles, query)
+            page = [OutputFile(row.name, row.file, row.kind, 0, "", row.games) for row in listing.files]
+            after = listing.next
+        for file in page:
+            files.append(file)
+            games += max(file.games, 1)
+            if 0 < newest <= games:
+                return files[::-1]
+        if not after:
+            return files[::-1]
+
+
+def _select_joinable(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
+    """Return the files that have the format of `path`, or all files if it has no extension. Raises Invalid."""
+    suffixes = sorted({format_suffix(file.path) for file in files})
+    suffix = format_suffix(path.name) or suffixes[0]
+    selected = [file for file in files if format_suffix(file.path) == suffix]
+    if not selected or (len(suffixes) > 1 and not path.suffix):
+        formats = " and ".join(f"*{suffix}" for suffix in suffixes)
+        detail = f"the games are stored as {formats}; specify a file with that extension, or a directory"
+    elif len(selected) > 1 and suffix.removesuffix(".gz") not in _SEPARATORS:
+        detail = f"the games are in {len(selected)} *{suffix} files, which cannot be joined; specify a directory"
+    else:
+        return selected
+    raise Invalid(ProblemDocument("invalid", detail))
+
+
+def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]:
+    from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
+    from executors.storage.packed_tree import TreeArchiveError
+
+    download = path.with_name(f"{path.name}.download")
+    try:
+        size = yield from download_file(session, digest, download)
+        if directory_archive.is_archive(download):
+            directory_archive.unpack(download, path)
+        else:
+            download.replace(path)
+    except TreeArchiveError as error:
+        raise Invalid(ProblemDocument("invalid", str(error))) from error
+    finally:
+        download.unlink(missing_ok=True)
+    return size
+
+
+def _download_separately(session: Session, files: Sequence[OutputFile], paths: Sequence[Path]) -> Flow[Downloaded]:
+    written, size, games, missing = list[str](), 0, 0, list[str]()
+    for file, path in zip(files, paths, strict=True):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            size += yield from _download_and_unpack(session, file.digest, path)
+        except NotFound:
+            missing.append(file.path)
+        else:
+            written.append(str(path))
+            games += file.games
+    return Downloaded(written, size, games, missing)
+
+
+def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) -> Flow[Downloaded]:
+    partial_path, games, missing = path.with_name(f"{path.name}.part"), 0, list[str]()
+    try:
+        with partial_path.open("w+b") as output:
+            for file in files:
+                start = output.tell()
+                try:
+                    yield from stream_artifact(session, file.digest, output)
+                except NotFound:
+                    output.truncate(output.seek(start))
+                    missing.append(file.path)
+                else:
+                    _end_with(output, _SEPARATORS.get(format_suffix(file.path), b""))
+                    games += file.games
+            size = output.tell()
+        if len(missing) == len(files):
+            return Downloaded([], 0, 0, missing)
+        partial_path.replace(path)
+    finally:
+        partial_path.unlink(missing_ok=True)
+    return Downloaded([str(path)], size, games, missing)
+
+
+def _end_with(output: BinaryIO, separator: bytes) -> None:
+    """Append the newlines of `separator` that the file does not end with yet."""
+    output.seek(max(output.tell() - 4, 0))
+    tail = output.read().replace(b"\r", b"")
+    output.write(separator[len(tail) - len(tail.rstrip(b"\n")) :])

@@ -1,0 +1,143 @@
+"""Downloading the outputs of a work item, the games of a config or a test, and models."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from executors.storage import directory_archive
+from ringrift_cluster.client import Client, ClientError
+from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.types import Output
+from tests.ringrift_cluster.cli.calls import UPGRADED
+from tests.support.feeding import Voter
+
+CONFIG = "hex8_2p"
+
+
+class Worker:
+    """Completes work items with real files, as an external worker does."""
+
+    def __init__(self, voter: Voter, client: Client, folder: Path) -> None:
+        self.voter, self.client, self.folder = voter, client, folder
+
+    def complete(self, work: str, files: dict[str, bytes], kind: str = "records", test: str = "") -> None:
+        outputs = []
+        for name, content in files.items():
+            (self.folder / "upload").write_bytes(content)
+            self.client.upload(self.folder / "upload", kind=kind, config=CONFIG)
+            outputs.append(Output(name, hashlib.sha256(content).hexdigest(), len(content), kind, {"games": 1}))
+        self.voter.run(AddWork(work, "other", CONFIG, gauntlet=test), ClaimWork(work, "gpu-1", work_types=("other",)))
+        fence = self.voter.machine.state.jobs[f"{work}.1"].fence
+        self.voter.run(CompleteJob(f"{work}.1", fence, {}, {}, tuple(outputs)))
+
+
+@pytest.fixture
+def worker(voter: Voter, url: str, tmp_path: Path) -> Iterator[Worker]:
+    voter.run(UPGRADED, RaiseFeatureLevel(4))
+    with Client(url) as client:
+        yield Worker(voter, client, tmp_path)
+
+
+@pytest.fixture
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (folder := tmp_path / "here").mkdir()
+    monkeypatch.chdir(folder)
+    return folder
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_outputs_of_an_item_are_downloaded_together_or_by_name(cli: Any, worker: Worker, here: Path) -> None:
+    (worker.folder / "net").mkdir()
+    (worker.folder / "net" / "w.bin").write_bytes(b"weights")
+    with (worker.folder / "packed").open("wb") as archive:
+        directory_archive.pack(worker.folder / "net", archive)
+    packed = (worker.folder / "packed").read_bytes()
+    worker.complete("item", {"plots/a.txt": b"a", "../b.txt": b"b", "net": packed}, "file")
+    cli("work", "get", "item")
+    expected = {"item/plots/a.txt": b"a", "item/b.txt": b"b", "item/net/w.bin": b"weights"}
+    assert contents(here) == expected
+    assert "plots/a.txt" in cli("work", "show", "item")
+    assert cli("work", "get", "item", "plots/a.txt", "--out", "-") == "a"
+    assert "plots/a.txt" in cli("work", "get", "item", "c.txt", code=5)
+    for words in (("--out", "-"), ("net", "--out", "-"), ("net", "--out", "item"), ("net", "--out", "none/x")):
+        cli("work", "get", "item", *words, code=2)
+    assert contents(here) == expected
+
+    worker.voter.run(RemoveArtifacts("a test", (hashlib.sha256(b"a").hexdigest(),)), AddWork("waits", "other"))
+    assert "plots/a.txt" in cli("work", "get", "item", "--out", "rest", code=5)
+    assert set(contents(here / "rest")) == {"b.txt", "net/w.bin"}
+    cli("work", "get", "waits", code=5)
+    with pytest.raises(ClientError):
+        worker.client.outputs()
+
+
+def test_games_of_a_test_are_joined_oldest_first(cli: Any, worker: Worker, here: Path) -> None:
+    cli("settings", "seed", "fleet")
+    for name in "ab":
+        Path(name).write_text(name)
+        cli("models", "add", CONFIG, name)
+    cli("abtest", "start", CONFIG, "g1", "g2", "--id", "test")
+    cli("abtest", "games", "test", code=5)
+    worker.complete("first", {"1.pgn": b"one", "2.pgn": b"two\n", "1.bin": b"x"}, test="test")
+    worker.complete("unrelated", {"1.pgn": b"other"})
+    worker.complete("second", {"1.pgn": b"three\r\n\r\n", "1.bin": b"y"}, test="test")
+    assert json.loads(cli("abtest", "games", "test", "--out", "test.pgn", "--json"))["games"] == 3
+    assert Path("test.pgn").read_bytes() == b"one\n\ntwo\n\nthree\r\n\r\n"
+    for out in ("test.bin", "test.sgf", "-"):
+        cli("abtest", "games", "test", "--out", out, code=1)
+    cli("games", "get", CONFIG, "--test", "test", "--out", "all")
+    assert len(contents(here / "all")) == 5
+    cli("games", "get", CONFIG, "--test", "none", code=5)
+    assert {path.name for path in here.iterdir()} == {"a", "b", "test.pgn", "all"}
+
+
+def test_games_of_a_config_are_downloaded(cli: Any, worker: Worker, here: Path) -> None:
+    for number in range(3):
+        (path := worker.folder / "games.jsonl").write_text(f"[{number}]")
+        worker.client.add_games(path, CONFIG, 2)
+    assert cli("games", "get", CONFIG, "--out", "-") == "[0]\n[1]\n[2]\n"
+    assert cli("games", "get", CONFIG, "--out", "-", "--newest", "3", "--kind", "games") == "[1]\n[2]\n"
+    cli("games", "get", CONFIG, "--kind", "records", code=5)
+    cli("games", "get", CONFIG)
+    assert sorted(contents(here / f"{CONFIG}-games").values()) == [b"[0]", b"[1]", b"[2]"]
+
+
+def test_imported_models_keep_their_format(cli: Any, worker: Worker, here: Path) -> None:
+    (file := worker.folder / "net-0.5.bin.gz").write_bytes(b"weights")
+    (directory := worker.folder / "net").mkdir()
+    (directory / "w.bin").write_bytes(b"w")
+    for model in (file, directory):
+        cli("models", "add", CONFIG, str(model))
+    for out in ((), ("--out", "new/")):
+        cli("models", "get", CONFIG, "g1", *out)
+    cli("models", "get", CONFIG, "g2", "--out", "new")
+    assert cli("models", "get", CONFIG, "g1", "--out", "-") == "weights"
+    cli("models", "get", CONFIG, "g1", "--out", "missing/x.pt", code=2)
+    name = f"{CONFIG}-g1.bin.gz"
+    assert contents(here) == {name: b"weights", f"new/{name}": b"weights", f"new/{CONFIG}-g2/w.bin": b"w"}
+
+
+def test_unusable_models_and_unknown_configs_take_no_generation(cli: Any, voter: Voter, here: Path) -> None:
+    cli("settings", "seed", "fleet")
+    Path("empty").mkdir()
+    Path("pointers").mkdir()
+    Path("pointers/net.pt").write_text("version https://git-lfs.github.com/spec/v1\n")
+    Path("empty.pt").touch()
+    for name in ("empty", "empty.pt", "pointers", "pointers/net.pt"):
+        cli("models", "add", CONFIG, name, code=2)
+    Path("net.pt").write_text("weights")
+    assert CONFIG in cli("models", "add", "chess", "net.pt", code=2)
+    assert not voter.machine.state.artifacts
+    cli("models", "add", "chess", "net.pt", "--force")
