@@ -254,7 +254,8 @@ class LossRecorder:
                 self._state.read_to[source] = file.tell()
         except OSError:
             return
-        for point in tensorboard.decode_points(b"".join(_sample_by_kind(records, tensorboard.tag_of)))[0]:
+        sample = _sample_by_kind(records, tensorboard.tag_of)
+        for point in tensorboard.decode_points(b"".join(sample))[0]:
             values = {
                 curve_names.with_split(curve_names.normalize_name(tag), split): value
                 for tag, value in point.values.items()
