@@ -112,6 +112,7 @@ class Overview(Struct, frozen=True):
 
     cluster: Cluster
     peers_total: int
+    peers_departed: int
     peers_by_status: dict[str, int]
     work_by_status: dict[str, int]
     work_by_type: dict[str, dict[str, int]]
@@ -135,6 +136,7 @@ def cluster_overview(state: State) -> Overview:
     return Overview(
         cluster=state.cluster,
         peers_total=len(state.peers),
+        peers_departed=len(state.index.departed),
         peers_by_status={str(k): v for k, v in state.index.peers_by_status.items()},
         work_by_status={str(k): v for k, v in state.index.work_by_status.items()},
         work_by_type=by_type,

@@ -407,6 +407,7 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: S
     grace_s, margin_s, max_log_bytes = order["grace_s"], order["margin_s"], order["max_log_bytes"]
     ends_at = read_lease(job_dir, seconds_since_boot())
     cause, kill_at = "exited", float("inf")
+    status, is_killed = None, False
     while True:
         ends_at = read_lease(job_dir, ends_at)
         now = seconds_since_boot()
@@ -416,19 +417,24 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: S
             cause, kill_at = "lease", ends_at - margin_s
             signal_group(pid, signal.SIGTERM)
         if now >= kill_at:
+            is_killed = True
             signal_group(pid, signal.SIGKILL)
             kill_at = now + 0.05
         next_s = min(kill_at, ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
         ready, _, _ = select.select([wake], [], [], min(max(next_s - now, 0.01), MAX_SLEEP_S))
         signals = os.read(wake, 512) if ready else b""
-        status = exit_status(pid)
-        if status is not None:
-            return status, cause
+        if status is None:
+            # Slurm signals the shim and the job at the same time.
+            status = exit_status(pid, is_stopping=cause in ("stop", "lease") or signal.SIGTERM in signals)
         if signal.SIGCHLD in signals:
             guard.restart_if_killed()
             for orphan in child_pids():
                 if orphan not in (pid, guard.pid):
                     os.waitpid(orphan, os.WNOHANG)
+        if status is not None:
+            is_stopping = not is_killed and (cause in ("stop", "lease") or signal.SIGTERM in signals)
+            if not (is_stopping and os.WTERMSIG(status) == signal.SIGTERM and signal_group(pid, 0)):
+                return status, cause
         if signal.SIGUSR1 in signals:
             cause, kill_at = "kill", seconds_since_boot()
         elif signal.SIGTERM in signals and cause == "exited":
@@ -438,13 +444,19 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: S
             rotate_log(f"{job_dir}/{name}", max_log_bytes)
 
 
-def exit_status(pid: int) -> int | None:
-    """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group."""
+def exit_status(pid: int, is_stopping: bool = False) -> int | None:
+    """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group.
+
+    The group is spared if a requested stop killed the process. It is then usually a wrapper, such as a shell or a
+    sandbox, and the program inside it keeps its grace period.
+    """
     if hasattr(os, "waitid"):
-        if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+        ended = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if ended is None:
             return None
-        # The process is still a zombie, so its process group ID cannot have been reused.
-        signal_group(pid, signal.SIGKILL)
+        if not (is_stopping and ended.si_code == os.CLD_KILLED and ended.si_status == signal.SIGTERM):
+            # The process is still a zombie, so its process group ID cannot have been reused.
+            signal_group(pid, signal.SIGKILL)
     reaped, status = os.waitpid(pid, os.WNOHANG)
     return status if reaped else None
 

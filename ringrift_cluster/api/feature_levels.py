@@ -20,6 +20,7 @@ from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
+from statemachine.commands.tokens import CreateEphemeralJoinToken, RevokeJoinToken
 from statemachine.commands.work import AddWork2
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
@@ -37,6 +38,8 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     ReproduceModel: "reproducing a model",
     AddGames: "adding games",
     AddModel: "storing the file name of an imported model",
+    CreateEphemeralJoinToken: "a join value",
+    RevokeJoinToken: "revoking the nodes of a join token",
     RemoveArtifacts: "removing files",
     RegisterOrphan: "registering files of another cluster",
 }

@@ -67,6 +67,7 @@ COMMANDS = {
         "init": ("Create a small example project that learns a game.", "init", "init"),
         "serve": ("Run a node on this machine.", "serve", "serve"),
         "fleet": ("Create a cluster over SSH; add and update machines.", "fleet.group", "app"),
+        "join-command": ("Print a line that joins a container or VM.", "join_command", "join_command"),
         "examples": ("Print example configuration and monitoring files.", "examples", "examples"),
         "settings": ("Show and change cluster settings, such as config weights.", "settings", "app"),
         "token": ("Manage API tokens and their permissions.", "tokens", "app"),

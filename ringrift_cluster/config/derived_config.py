@@ -15,7 +15,7 @@ import re
 import secrets
 import socket
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,12 @@ from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
 from ringrift_cluster.compat.variables import ignored_variable_warnings
-from ringrift_cluster.config.ephemeral import check_ephemeral_settings, ephemeral_defaults
+from ringrift_cluster.config.ephemeral import (
+    check_ephemeral_settings,
+    ephemeral_defaults,
+    join_value_settings,
+    read_join_value,
+)
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
     JOIN_TOKEN_SETTING,
@@ -43,10 +48,15 @@ from ringrift_cluster.config.members import (
     readable_by_others,
     voter_count_warning,
 )
-from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings
+from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.shell_fallbacks import FromShell, resolve_shell_fallbacks
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
+from ringrift_cluster.security.trust import extract_certificates
+
+#: File in the data directory for a CA certificate that was given as text.
+CA_FILE = "cluster-ca.crt"
 
 
 class NodeConfig(Settings):
@@ -76,6 +86,8 @@ class NodeConfig(Settings):
     complaints: tuple[str, ...]
     #: Whether this process chose the data directory and deletes it after a complete handover.
     is_data_dir_temporary: bool = False
+    #: A CA certificate that was given as text. The node writes it to `tls.ca` when it starts.
+    ca_text: str = ""
 
     def with_port(self, port: int) -> NodeConfig:
         """Return the configuration for the port that the kernel chose, if the setting is 0."""
@@ -105,6 +117,9 @@ class NodeConfig(Settings):
 def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
     """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
     settings = load_node_settings(flags, config)
+    if (join_value := read_join_value(settings)) is not None:
+        flags = {**flags, **join_value_settings(settings, join_value)}
+        settings = load_node_settings(flags, config)
     check_ephemeral_settings(settings)
     if defaults := ephemeral_defaults(settings):
         flags = {**flags, **defaults}
@@ -113,8 +128,10 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
     joined = has_own_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = resolve_shell_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
-    if shell.taken:
-        settings = load_node_settings({**flags, **shell.taken}, config)
+    ca_text = join_value.ca if join_value is not None else extract_certificates(shell.taken.get("tls_ca", ""))
+    if shell.taken or ca_text:
+        ca_setting = {"tls_ca": data_dir / CA_FILE} if ca_text else {}
+        settings = load_node_settings({**flags, **shell.taken, **ca_setting}, config)
     auth_token = read_secret(settings.auth_token_file, "auth_token_file")
     cluster_secret = read_secret(settings.cluster_secret_file, "cluster_secret_file", clean_secret)
     join_token = read_secret(settings.join_token_file, JOIN_TOKEN_SETTING)
@@ -139,58 +156,14 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
         loose=readable_by_others(
             settings.auth_token_file,
             settings.cluster_secret_file,
+            settings.join_file,
             settings.join_token_file,
             settings.tls_key,
             settings.ssh_key_file,
             settings.object_store_credentials_file,
         ),
     )
-    return resolved.model_copy(update={"is_data_dir_temporary": "data_dir" in defaults})
-
-
-@dataclass(frozen=True)
-class FromShell:
-    """The outcome of using the CLI's environment variables as fallbacks for node settings."""
-
-    #: Settings taken from CLI variables because no other source sets them.
-    taken: Mapping[str, str] = field(default_factory=dict)
-    #: Name of the variable that supplied the root token, or empty.
-    token: str = ""
-    #: Warnings about CLI variables that were used or ignored.
-    said: tuple[str, ...] = ()
-
-
-def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> FromShell:
-    """Decide which of the CLI's environment variables the node uses as fallbacks. This is a pure function.
-
-    Service units from earlier releases pass the root token in these variables. `joined` is true if the node has
-    exchanged a join token for its own token.
-    """
-    variables = {setting: name for setting, name in SHELL_VARIABLES.items() if environ.get(name)}
-    credentials = {
-        "a root token": settings.auth_token or settings.auth_token_file,
-        "a join token": settings.join_token or settings.join_token_file,
-        "a token of its own": joined,
-    }
-    ignore_reasons = {"tls_ca": "the node's settings already specify a CA certificate"} if settings.tls_ca else {}
-    if token := next((description for description, is_present in credentials.items() if is_present), ""):
-        ignore_reasons |= dict.fromkeys(("auth_token", "auth_token_file"), f"this node has {token}")
-    fallbacks = {setting: environ[name] for setting, name in variables.items() if setting not in ignore_reasons}
-    if "auth_token" in fallbacks:
-        fallbacks.pop("auth_token_file", None)
-    warnings = [
-        f"{name} is ignored because it is meant for CLI commands and {ignore_reasons[setting]}."
-        for setting, name in variables.items()
-        if setting in ignore_reasons
-    ]
-    root_variable = next((variables[setting] for setting in fallbacks if setting != "tls_ca"), "")
-    if root_variable:
-        warnings.append(
-            f"Using {root_variable} as the cluster's root token because no other setting provides one. This"
-            " variable is meant for CLI commands; set the root token in"
-            f" {root_variable.replace('RINGRIFT_', 'RINGRIFT_CLUSTER_')} or the settings file instead."
-        )
-    return FromShell(fallbacks, root_variable, tuple(warnings))
+    return resolved.model_copy(update={"is_data_dir_temporary": "data_dir" in defaults, "ca_text": ca_text})
 
 
 def resolve_node_config(

@@ -1,4 +1,4 @@
-"""Checks the settings of an ephemeral node, and chooses the defaults that let several such nodes share a host."""
+"""Resolves the settings of an ephemeral node: its join value, and defaults that let several nodes share a host."""
 
 from __future__ import annotations
 
@@ -8,8 +8,32 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.node_settings import Role, Settings
+from ringrift_cluster.security.join_value import JoinValue, decode_join_value
+from ringrift_cluster.security.secret_text import clean_secret
+
+
+def read_join_value(settings: Settings) -> JoinValue | None:
+    """Return the node's join value, or None. Raises SettingsError if it is damaged or contradicts another setting."""
+    secret = settings.join or read_secret(settings.join_file, "join_file", clean_secret)
+    if secret is None:
+        return None
+    for name in ("auth_token", "auth_token_file", "join_token", "join_token_file", "tls_ca"):
+        if getattr(settings, name) is not None:
+            raise SettingsError(f"The join value already provides the credentials and the CA; remove {name}.")
+    if "ephemeral" in settings.model_fields_set and not settings.ephemeral:
+        raise SettingsError("A join value admits only ephemeral nodes; remove the setting `ephemeral = false`.")
+    try:
+        return decode_join_value(clean_secret(secret.get_secret_value()))
+    except ValueError as error:
+        raise SettingsError(f"Invalid RINGRIFT_JOIN or join_file: {error}.") from None
+
+
+def join_value_settings(settings: Settings, value: JoinValue) -> dict[str, Any]:
+    """Return the settings that a join value implies, except for the CA. An explicit voter list takes precedence."""
+    voters = settings.cluster or tuple(f"{node}={address}" for node, address in value.voters.items())
+    return {"cluster": voters, "join_token": value.token, "ephemeral": True}
 
 
 def check_ephemeral_settings(settings: Settings) -> None:

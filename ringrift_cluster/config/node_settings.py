@@ -50,7 +50,7 @@ SHELL_VARIABLES = {
     "tls_ca": "RINGRIFT_TLS_CA",
 }
 #: Settings whose value can also be read from a file, specified by the matching `..._file` setting.
-SECRETS = ("auth_token", "join_token", "cluster_secret")
+SECRETS = ("auth_token", "join", "join_token", "cluster_secret")
 
 
 class Role(StrEnum):
@@ -230,6 +230,9 @@ class Settings(BaseSettings):
     #: The cluster's root token. Setting it enables authentication.
     auth_token: SecretStr | None = None
     auth_token_file: AbsolutePath | None = Field(None, description="File that contains the cluster's root token.")
+    #: The value from `ringrift-node join-command`. It sets the voters, the CA, a join token and `ephemeral`.
+    join: SecretStr | None = None
+    join_file: AbsolutePath | None = Field(None, description="File that contains the value from `join-command`.")
     #: A join token, which a follower exchanges once for its own token.
     join_token: SecretStr | None = None
     join_token_file: AbsolutePath | None = Field(

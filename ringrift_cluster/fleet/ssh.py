@@ -7,7 +7,6 @@ import contextlib
 import json
 import re
 import shlex
-import sysconfig
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -28,6 +27,7 @@ from executors.drivers.ssh.login import (
 )
 from executors.machine import torch_builds
 from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
+from ringrift_cluster.fleet.wheel import bundled_pip_wheel
 from statemachine.settings import Machine
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ class Shell:
             "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
             "`uv python install 3.11`) and specify it with --python"
         )
-        await self._send_request(command, _BOOTSTRAP_MODULES, advice, "prepare", _pip_wheel(), {})
+        await self._send_request(command, _BOOTSTRAP_MODULES, advice, "prepare", bundled_pip_wheel(), {})
 
     async def _send_request(
         self,
@@ -302,12 +302,3 @@ def _quote_as_ascii(text: str) -> str:
         return shlex.quote(text)
     escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
     return f"\"$(printf '{escapes}')\""
-
-
-def _pip_wheel() -> dict[str, bytes]:
-    """Return this interpreter's bundled pip wheel as {file name: content}, or an empty dictionary if it has none."""
-    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
-    for directory in (bundled, Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)):
-        for path in directory.glob("pip-*.whl"):
-            return {path.name: path.read_bytes()}
-    return {}

@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tarfile
 import tempfile
 import zipfile
@@ -126,6 +127,15 @@ def build_from_commit(ref: str, checkout: Path) -> Wheel:
         _run_command(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
         return Wheel(path.name, path.read_bytes())
+
+
+def bundled_pip_wheel() -> dict[str, bytes]:
+    """Return this interpreter's bundled pip wheel as {file name: content}, or an empty dictionary if it has none."""
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
+    for directory in (bundled, Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)):
+        for path in directory.glob("pip-*.whl"):
+            return {path.name: path.read_bytes()}
+    return {}
 
 
 def _extract_files(tar: bytes, folder: Path) -> None:

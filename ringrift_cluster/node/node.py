@@ -19,6 +19,7 @@ from functools import partial
 import httpx
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
+from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_while_waiting
@@ -199,9 +200,9 @@ class Node:
         config = self.config
         if config.join_token is None or config.auth_token is not None:
             return True
-        voters = {m.id: m.url for m in config.voters}
-        if self._auth.joined and not config.ephemeral:
+        if self._auth.joined and not config.ephemeral:  # An ephemeral node's token ends when it leaves.
             return True
+        voters = {m.id: m.url for m in config.voters}
         join_token = config.join_token.get_secret_value()
         reasons = deque(["contacting the voters"], maxlen=1)
         tls = self._tls.http_server if self._tls is not None and not config.tls_transition else None
@@ -209,16 +210,18 @@ class Node:
         def wait_reason() -> str:
             return f"this node has not joined the cluster yet: {reasons[-1]}"
 
+        async def join() -> None:
+            if node_token := await credentials.join_cluster(
+                http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
+            ):
+                self._auth.take(node_token)
+
         try:
             async with serve_while_waiting(self._listener, tls, config.node_id, wait_reason):
-                node_token = await credentials.join_cluster(
-                    http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
-                )
+                await run_until_first_done(join(), self.shutdown.wait())
         except credentials.JoinRefused as error:
             raise SetupError(str(error)) from error
-        if node_token is not None:
-            self._auth.take(node_token)
-        return node_token is not None
+        return not self.shutdown.begun()
 
     @contextlib.asynccontextmanager
     async def _open_replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from executors.process import control as process_control
 from executors.storage.disk_errors import diagnose_error, find_disk_cause
+from executors.storage.durable_files import write_atomically
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
@@ -127,6 +128,8 @@ def _lock_data_dir(config: NodeConfig) -> Iterator[None]:
             make_private(path)
             recovery.finish_interrupted_recovery(path)
             store_node_id(path, config.node_id)
+            if config.ca_text and config.tls is not None:
+                write_atomically(config.tls.ca, config.ca_text.encode())
         except BlockingIOError as error:
             raise SetupError(
                 f"the data directory {path} is in use by another node process; stop it, or use a different --data-dir"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from statemachine.types import Count, Digest, Id, Scope, Short, TokenName
 
@@ -48,6 +48,8 @@ class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     uses: Count = 0
     #: The hash of a client-generated secret with at least 256 random bits. If omitted, the node generates the secret.
     sha256: Digest | None = None
+    #: For a join token: admit only ephemeral nodes, and never under the ID of a permanent node.
+    ephemeral: bool | UnsetType = UNSET
 
 
 class Made(Struct, frozen=True):
@@ -63,6 +65,8 @@ class Made(Struct, frozen=True):
 class Revocation(Struct, frozen=True, forbid_unknown_fields=True):
     name: TokenName
     reason: Short = ""
+    #: For a join token: also revoke the tokens of the nodes that joined with it.
+    nodes: bool | UnsetType = UNSET
 
 
 class Joining(Struct, frozen=True, forbid_unknown_fields=True):

@@ -26,6 +26,7 @@ from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
+from statemachine.cluster.tokens import NODE_LEFT
 from statemachine.replica import NEVER_MS, Consistency, Proposed, Read, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.state import State
@@ -124,7 +125,7 @@ class FollowerReplica:
                 # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
                 self.voters.rotate()
             except TokenNoLongerValid as error:
-                log.error("event=shut_out reason=%s", error)
+                log.log(logging.INFO if NODE_LEFT in str(error) else logging.ERROR, "event=shut_out reason=%s", error)
                 applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
             except VoterWithoutLeader as error:
                 await self._back_off(str(error))

@@ -2,14 +2,39 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 
 def revocation_list_path(ca: Path) -> Path:
     """Return the expected path of the certificate revocation list for a CA certificate."""
     return ca.with_suffix(".crl")
+
+
+def extract_certificates(text: str) -> str:
+    """Return the certificates in a text as PEM, or an empty string if there are none. Keys are left out.
+
+    Line breaks may be missing, or be written as spaces or as `\\n`, because many forms accept only a single line.
+    """
+    bodies = re.findall(r"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", text, re.DOTALL)
+    lines = ("\n".join(re.findall(r".{1,64}", re.sub(r"\\[nr]|\s", "", body))) for body in bodies)
+    return "".join(f"-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n" for body in lines)
+
+
+@cache
+def temporary_ca_file(text: str) -> Path:
+    """Write the certificates in a text to a file that exists until this process exits. Raises OSError."""
+    import atexit
+    import tempfile
+
+    with tempfile.NamedTemporaryFile("w", suffix=".crt", prefix="ringrift-ca-", delete=False) as file:
+        file.write(extract_certificates(text))
+    path = Path(file.name)
+    atexit.register(path.unlink, missing_ok=True)
+    return path
 
 
 def ca_only_client_context(ca: Path) -> ssl.SSLContext | None:

@@ -27,6 +27,8 @@ from statemachine.types import Scope
 ROOT = "root"
 #: Why the token of an ephemeral node ends when the node is removed automatically. The node may then join again.
 NODE_EXPIRED = "its ephemeral node was unreachable and has been removed"
+#: Why the token of an ephemeral node ends when the node leaves.
+NODE_LEFT = "its node left the cluster"
 #: The permissions that each scope grants.
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),

@@ -179,7 +179,7 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     if node.ephemeral:
         if node.status is not PeerStatus.DEAD:
             _schedule_removal(txn, node)
-        tokens.end_ephemeral_token(txn, node.peer, "its node left the cluster")
+        tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_LEFT)
     return True
 
 

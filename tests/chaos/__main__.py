@@ -1,4 +1,4 @@
-"""Kill agents, shims, programs and voters at random while jobs run, and check that results are counted correctly."""
+"""Kill nodes, disks, shims and programs at random while jobs run, and check that each result counts exactly once."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     parser.add_argument("--jobs", type=int, default=500)
     parser.add_argument("--agents", type=int, default=4)
+    parser.add_argument("--ephemeral", type=int, default=2, help="number of additional, ephemeral nodes")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--every-s", type=float, default=0.7, help="mean time between two faults")
     parser.add_argument("--within-s", type=float, default=1200.0, help="when the cluster is given up")
@@ -31,6 +32,7 @@ def main() -> int:
             folder,
             jobs=args.jobs,
             agents=args.agents,
+            ephemeral=args.ephemeral,
             seed=args.seed,
             every_s=args.every_s,
             within_s=args.within_s,

@@ -1,13 +1,16 @@
 """The chaos scenario: three voters, followers with agents, many short jobs, and random fault injection.
 
-Faults: an agent's node process is killed or frozen; a shim, a program or a voter is killed.
+Faults: an agent's node process is killed or frozen; a shim, a program or a voter is killed; an ephemeral node
+ends with or without notice and returns with an empty disk.
 
-Checks: every item is counted once, no two processes of an item overlap, no process is left running, the agents' state
-databases match the cluster state, and all nodes report the same digest.
+Checks: every item is counted once, its output survives the loss of all ephemeral nodes, no two processes of an item
+overlap, no process is left running, the agents' state databases match the cluster state, and all nodes report the same
+digest.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -29,6 +32,7 @@ from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from tests.chaos.checks import lives, miscounted, overlaps
+from tests.chaos.ephemeral import EphemeralNodes
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 PROGRAM = Path(__file__).with_name("program.py")
@@ -47,6 +51,8 @@ TIMING = st.Timing(
 RESTART = Restart(attempts=1, on=("infrastructure", "user"), delay_ms=500, cap_ms=500)
 #: Injected faults must not make the cluster put nodes on hold, or few jobs would run.
 LIMITS = st.Limits(failures_before_hold=10_000, flaps_before_hold=10_000, poisoned_after_peers=1_000)
+#: A voter that was killed after it received an output finds the file at its next listing.
+ARTIFACTS = st.Artifacts(manifest_age_ms=10_000)
 
 
 @dataclass
@@ -63,13 +69,17 @@ class Story:
 
 
 class Chaos:
-    def __init__(self, folder: Path, jobs: int, agents: int, seed: int, every_s: float) -> None:
+    def __init__(self, folder: Path, jobs: int, agents: int, seed: int, every_s: float, ephemeral: int) -> None:
         """Set up a run in which `every_s` is the mean time between faults."""
         self.cluster = TestCluster(folder, voters=3, followers=agents, cpu_slots=2)
+        self.cluster.lay_out()
+        self.ephemeral = EphemeralNodes(self.cluster, ephemeral)
         self.marks = folder / "marks"
         self.story = Story()
         self._rng = random.Random(seed)
         self._every_s = every_s
+        #: The ways in which ephemeral nodes end. They take turns, so that a short run has each kind.
+        self._notices = itertools.cycle((None, signal.SIGTERM, None, signal.SIGUSR1))
         self._works = [f"w{number}" for number in range(jobs)]
         #: Restart time of each node that is down.
         self._down: dict[str, float] = {}
@@ -78,9 +88,11 @@ class Chaos:
 
     def run(self, within_s: float) -> list[str]:
         """Start the cluster, inject faults until all items finish, and return the invariant violations."""
-        self.cluster.start()
+        self.cluster.start_nodes()
         self._submit()
         self._rage(within_s)
+        for node in self.ephemeral.nodes:
+            self.ephemeral.destroy(node)
         for name in list(self._down):
             self.cluster.nodes[name].start()
         self._down.clear()
@@ -95,6 +107,7 @@ class Chaos:
         leader.propose(
             ChangeSetting("timing", settings_codec.encode(TIMING)),
             ChangeSetting("limits", settings_codec.encode(LIMITS)),
+            ChangeSetting("artifacts", settings_codec.encode(ARTIFACTS)),
             ChangeSetting("template/chaos", settings_codec.encode(template)),
         )
         rng = self._rng
@@ -129,6 +142,7 @@ class Chaos:
                 (self._kill_program, 3),
                 (self._kill_voter, 1),
                 (self._freeze_agent, 1),
+                (self._end_ephemeral_node, 3 if self.ephemeral.nodes else 0),
             ]
             (fault,) = self._rng.choices([f for f, _ in faults], [weight for _, weight in faults])
             fault()
@@ -146,7 +160,18 @@ class Chaos:
             return int(sum(counts.get(word, 0) for word in ("completed", "failed", "cancelled", "expired")))
         return before
 
+    def _end_ephemeral_node(self) -> None:
+        if working := self.ephemeral.working():
+            node, number = self._rng.choice(working), next(self._notices)
+            if number is None:
+                self.ephemeral.destroy(node)
+            else:
+                self.ephemeral.give_notice(node, number)
+            self.story.tell(f"ephemeral node ended {'with' if number else 'without'} notice", node.name)
+
     def _raise_the_dead(self) -> None:
+        for name in self.ephemeral.replace_ended():
+            self.story.tell("started with an empty disk", name)
         for name, at_s in list(self._down.items()):
             if time.monotonic() >= at_s:
                 del self._down[name]
@@ -238,6 +263,14 @@ class Chaos:
         except AssertionError:
             problems += [f"a ledger still holds {entry}" for entry in self._unsettled()]
         cluster.same_digest()
+
+        def lost_results() -> list[str]:
+            return self.ephemeral.lost_results(leader.get("/state/dump")["tables"]["artifacts"])
+
+        try:
+            eventually(lambda: not lost_results(), "all outputs to be on permanent nodes", 30.0)
+        except AssertionError:
+            problems += lost_results()
         tables: dict[str, dict[str, Any]] = leader.get("/state/dump")["tables"]
         found = lives(self.marks.read_text().splitlines())
         problems += overlaps(found)
@@ -245,7 +278,9 @@ class Chaos:
         jobs = tables["jobs"].values()
         again = sum("restarts" in job for job in jobs)
         counts = f"{len(found)} starts left marks, {len(jobs)} jobs were granted, {again} started again on their node"
-        self.story.tell("attempts", counts)
+        names = {node.name for node in self.ephemeral.nodes}
+        on_ephemeral = sum(job["actual"] == "succeeded" and job["peer"] in names for job in jobs)
+        self.story.tell("attempts", f"{counts}, {on_ephemeral} succeeded on ephemeral nodes")
         return problems
 
     def _unsettled(self) -> list[str]:
@@ -260,6 +295,8 @@ class Chaos:
         return held
 
     def close(self) -> None:
+        for node in self.ephemeral.nodes:
+            self.ephemeral.destroy(node)
         self.cluster.stop()
         for process in (*self.shims(), *self.programs()):
             try:
@@ -272,9 +309,11 @@ def _processes() -> list[tuple[psutil.Process, list[str]]]:
     return [(p, p.info["cmdline"] or []) for p in psutil.process_iter(["cmdline"])]
 
 
-def run(folder: Path, *, jobs: int, agents: int, seed: int, every_s: float, within_s: float) -> Story:
+def run(
+    folder: Path, *, jobs: int, agents: int, seed: int, every_s: float, within_s: float, ephemeral: int = 0
+) -> Story:
     """Run one complete scenario. On failure, raise AssertionError with the violations and the action history."""
-    chaos = Chaos(folder, jobs, agents, seed, every_s)
+    chaos = Chaos(folder, jobs, agents, seed, every_s, ephemeral)
     try:
         problems = chaos.run(within_s)
     except AssertionError as error:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import httpx
 import psutil
 import pytest
 from msgspec.structs import replace
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
 pytestmark = pytest.mark.long("chaos")
@@ -54,8 +55,9 @@ class Site:
         self.token = voter.post("/tokens", {"name": self.name, "scope": "join", "uses": 1}).json()["secret"]
         (folder / "tmp").mkdir()
 
-    def start(self, *flags: str, launcher: tuple[str, ...] = ()) -> subprocess.Popen[bytes]:
-        command = [*launcher, sys.executable, "-m", "ringrift_cluster", "serve", "--ephemeral", "--node-id", self.name]
+    def start(self, *flags: str, launcher: tuple[str, ...] = (), ephemeral: bool = True) -> subprocess.Popen[bytes]:
+        command = [*launcher, sys.executable, "-m", "ringrift_cluster", "serve", "--node-id", self.name]
+        command += ["--ephemeral"] if ephemeral else []
         command += ["--cluster", self.voter.cluster, "--disk-floor-percent", "0", *flags]
         variables = {"RINGRIFT_JOIN_TOKEN": self.token, "TMPDIR": str(self.folder / "tmp")}
         with (self.folder / "log").open("ab") as log:
@@ -139,6 +141,17 @@ def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_ch
     assert site.steps("resumed")[1] > 0
 
 
+def test_a_counted_result_survives_a_kill_without_notice(site: Site):
+    argv = ("{python}", str(WORKLOAD), "--name", "{work}", "--seconds", "0")
+    site.voter.propose(setting("template/play", Template(argv=argv)), AddWork(site.name, "selfplay", template="play"))
+    site.start()
+    eventually(lambda: site.table("work")[site.name]["status"] == "completed", "the result", 60.0)
+    site.kill_all()
+    ((digest, _),) = (item for item in site.table("artifacts").items() if item[1]["job"].startswith(site.name))
+    eventually(lambda: "v1" in site.table("artifacts")[digest]["holders"], "the voter to register its copy")
+    assert httpx.get(f"{site.voter.url}/artifacts/{digest}", headers=site.voter.headers).text == f"{site.name} 10\n"
+
+
 def test_a_node_with_its_old_disk_keeps_a_valid_token_and_replaces_an_ended_one(site: Site):
     disk = ("--data-dir", str(site.folder / "data"))
     assert site.start(*disk, "--exit-when-idle", "4s").wait(60) == 0
@@ -173,6 +186,31 @@ def test_without_a_cluster_the_node_exits_by_the_deadline_and_keeps_its_files(si
         site.voter.process.send_signal(signal.SIGCONT)
     assert len(site.steps("saved")) == 1
     assert list((site.folder / "tmp").iterdir())
+
+
+def test_a_duplicate_waits_for_the_id_and_stops_promptly(site: Site):
+    site.start()
+    eventually(lambda: site.name in site.table("peers"), "the node to join", 60.0)
+    duplicate = site.start()
+    eventually(lambda: "event=join_waits" in (site.folder / "log").read_text(), "the duplicate to wait", 60.0)
+    duplicate.terminate()
+    assert duplicate.wait(10) == 0
+    assert not site.table("tokens")[f"node:{site.name}"]["ended"]
+
+
+@pytest.mark.parametrize(("flags", "number"), [(("--stop-jobs",), signal.SIGTERM), ((), signal.SIGUSR1)])
+def test_a_permanent_follower_that_stops_its_jobs_saves_them_and_leaves(
+    site: Site, flags: tuple[str, ...], number: int
+):
+    site.submit()
+    node = site.start("--port", "0", "--data-dir", str(site.folder / "data"), *flags, ephemeral=False)
+    site.wait_for_start(1)
+    node.send_signal(number)
+    assert node.wait(60) == 0
+    assert site.table("peers")[site.name]["left"]
+    assert not site.table("tokens")[f"node:{site.name}"]["ended"]
+    (checkpoint,) = (row for row in site.table("artifacts").values() if row["job"].startswith(site.name))
+    assert "v1" in checkpoint["holders"]
 
 
 @pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")

@@ -74,9 +74,11 @@ async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse
     action = "is transferring leadership and shutting down" if status.role == "leader" else "is shutting down"
     await record_audit_event(call, "shutdown", node)
     call.services.process.shutdown(ShutdownRequest(body.reason or "requested over HTTP", body.stop_jobs))
+    state = call.services.replica.live_state()
+    is_ephemeral = state is not None and node in state.peers and state.peers[node].ephemeral
     jobs = (
         "its jobs will be stopped with their grace period"
-        if body.stop_jobs
+        if body.stop_jobs or is_ephemeral
         else "its jobs keep running and will be reattached when the node starts again"
     )
     return ShuttingDown(node, f"this node {action}; {jobs}")

@@ -240,6 +240,10 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
     """
     validate_digest(digest)
     services = call.services
+    if query.staged and (query.kind or query.config or query.games):
+        raise Problem(
+            Code.INVALID, "a staged upload is described by its job's result; omit `kind`, `config` and `games`"
+        )
     if query.games:
         if query.kind != "games" or not query.config:
             raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")

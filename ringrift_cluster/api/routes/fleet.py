@@ -2,26 +2,56 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
+import asyncio
+import threading
 
-from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.openapi import refuses
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.openapi import declare_response_media, refuses
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all
 from ringrift_cluster.fleet import inventory
+from ringrift_cluster.fleet.join_line import build_installer
+from ringrift_cluster.fleet.wheel import WheelUnavailable
 from ringrift_cluster.protocol.base import Outcomes, View, build_response
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges, Offered, Recommendations
+from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.replica import NoLeader
 from statemachine.settings import codec as settings_codec
 
 router = APIRouter(tags=["fleet"], route_class=ApiRoute)
+#: Machines often start together, and the installer should be built only once.
+_INSTALLER_LOCK = threading.Lock()
 
 
 @router.get("/fleet", dependencies=[READ])
 def listing(state: CurrentState, query: Query[View]) -> Fleet:
     """List all machines and whether their nodes are up."""
     return inventory.fleet(state)
+
+
+@router.get(
+    "/fleet/installer",
+    dependencies=[JOIN],
+    responses=declare_response_media({"application/zip": "A Python ZIP application."}),
+)
+async def installer(call: CurrentCall) -> Response:
+    """Download the installer of this node's release.
+
+    The line that `ringrift-node join-command` prints downloads and runs it.
+    """
+
+    def build() -> bytes:
+        with _INSTALLER_LOCK:
+            return build_installer()
+
+    try:
+        return Response(await asyncio.to_thread(build), media_type="application/zip")
+    except (WheelUnavailable, OSError) as error:
+        raise Problem("unexpected", f"this node cannot package its release: {error}") from error
 
 
 @router.post("/fleet/machines", dependencies=[ADMIN])

@@ -84,6 +84,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     jobs = overview.live_jobs_by_type
     yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
     yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
+    yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
     yield labelled_metric_family("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
     not_ready_count = sum(alarm.count for alarm in alarms if alarm.kind == "not_ready")
     yield gauge(

@@ -12,7 +12,13 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.tokens import Joined, Joining, Made, NewToken, OwnToken, Revocation, TokenList, TokenView
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from statemachine.cluster.tokens import GRANTS, node_token_name
-from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
+from statemachine.commands.tokens import (
+    CreateEphemeralJoinToken,
+    CreateToken,
+    RedeemToken,
+    RevokeJoinToken,
+    RevokeToken,
+)
 from statemachine.errors import Code
 from statemachine.types import Scope
 
@@ -50,7 +56,7 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
     another.
     """
     secret = "" if body.sha256 else generate_secret()
-    command = CreateToken(
+    command: CreateToken | CreateEphemeralJoinToken = CreateToken(
         name=body.name,
         scope=body.scope,
         sha256=body.sha256 or hash_secret(secret),
@@ -58,6 +64,10 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
         expires_in_ms=round(body.expires_seconds * 1000),
         uses=body.uses,
     )
+    if body.ephemeral:
+        if body.scope is not Scope.JOIN or body.node_id:
+            raise Problem(Code.INVALID, "`ephemeral` requires the scope `join` and no `node_id`")
+        command = CreateEphemeralJoinToken(command.name, command.sha256, command.expires_in_ms, command.uses)
     outcome = await commit_command(call, command)
     return Made(body.name, body.scope, secret, int(outcome.result["expires_at_ms"]), outcome.index)
 
@@ -67,8 +77,10 @@ async def revoke(call: CurrentCall, body: Body[Revocation]) -> Outcome:
     """Revoke a token immediately.
 
     Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
-    token was already invalid.
+    token was already invalid. With `nodes`, the result lists the nodes whose tokens were revoked.
     """
+    if body.nodes:
+        return await commit_command(call, RevokeJoinToken(name=body.name, reason=body.reason))
     return await commit_command(call, RevokeToken(name=body.name, reason=body.reason))
 
 

@@ -78,7 +78,9 @@ def _format_node_conditions(row: Peer) -> str:
     quarantined = f"quarantined: {row.held_reason}" if row.held_until_ms else ""
     left = f"left: {row.left}" if row.left else ""
     failures = format_count(row.failures, "failure") if row.failures else ""
-    return "; ".join(part for part in (left, drained, quarantined, row.facts.not_ready, failures) if part)
+    not_ready = "" if row.left else row.facts.not_ready
+    conditions = ("ephemeral" if row.ephemeral else "", left, drained, quarantined, not_ready, failures)
+    return "; ".join(filter(None, conditions))
 
 
 class DrainProgress(msgspec.Struct, frozen=True):

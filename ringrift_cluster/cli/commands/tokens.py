@@ -131,14 +131,20 @@ def revoke(
     call: CliContext,
     name: Annotated[str, Argument(help="The token name. A node's token is named node:ID.")],
     reason: Reason = "",
+    nodes: Annotated[
+        bool, Option("--nodes", help="For a join token: also revoke the nodes that joined with it.")
+    ] = False,
 ) -> None:
     """Revoke a token immediately."""
-    outcome = call.client.token_revoke(name, reason)
-    call.emit(outcome, outcome_renderer(f"token {name} is revoked"))
-    if call.as_json:
+    outcome = call.client.token_revoke(name, reason, nodes=nodes)
+    revoked_nodes = f"; revoked nodes: {', '.join(outcome.result) or 'none'}" if nodes else ""
+    call.emit(outcome, outcome_renderer(f"token {name} is revoked{revoked_nodes}"))
+    if call.as_json or nodes:
         return
     rows = {row.name: row for row in call.client.tokens().tokens}
-    join_token = rows[name].bought_with if name in rows else ""
-    if join_token in rows and not rows[join_token].ended:
+    issuer = rows.get(rows[name].bought_with) if name in rows else None
+    if issuer is not None and not issuer.ended and not 0 < issuer.uses <= issuer.used:
         # A node that still has the join token could use it to obtain a new node token.
-        click.echo(f"the join token that issued it is still valid; revoke {join_token} too, or the node can rejoin")
+        click.echo(f"the join token that issued it is still valid; revoke {issuer.name} too, or the node can rejoin")
+    if members := sum(row.bought_with == name and not row.ended for row in rows.values()):
+        click.echo(f"nodes that joined with it keep their own tokens ({members}); add --nodes to revoke them too")

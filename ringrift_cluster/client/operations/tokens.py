@@ -34,6 +34,9 @@ class TokenOperations(Resource):
         return msgspec.structs.replace(response, secret=secret)
 
     @operation
-    def token_revoke(self, name: str, reason: str = "") -> Flow[Outcome]:
-        """Revoke a token. The result is False if the token was already inactive."""
-        return self.session.command("/tokens/revoke", Revocation(name, reason))
+    def token_revoke(self, name: str, reason: str = "", *, nodes: bool = False) -> Flow[Outcome]:
+        """Revoke a token. The result is False if the token was already inactive.
+
+        With `nodes`, also revoke the nodes that joined with a join token. The result then lists these nodes.
+        """
+        return self.session.command("/tokens/revoke", Revocation(name, reason, nodes or msgspec.UNSET))

@@ -29,7 +29,7 @@ groups:
         annotations:
           summary: A voter is unreachable, so another failure may cause a loss of quorum. Run `ringrift-node voters list` to identify the voter.
       - alert: RingriftPeerLost
-        expr: max(ringrift_cluster_peers_total and on (job, instance) ringrift:current) - max(ringrift_cluster_peers_alive and on (job, instance) ringrift:current) > 0
+        expr: max(ringrift_cluster_peers_total and on (job, instance) ringrift:current) - max(ringrift_cluster_peers_alive and on (job, instance) ringrift:current) - (max(ringrift_cluster_peers_departed and on (job, instance) ringrift:current) or vector(0)) > 0
         for: 5m
         labels: {severity: warn}
         annotations:

@@ -128,12 +128,15 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
     node_id, is_voter = socket.gethostname(), os.path.lexists(config.data_dir / "raft")
     voters: list[VoterAddress] = []
     verify: ssl.SSLContext | bool = True
-    if config.cluster:
+    if config.cluster or config.join or config.join_file:
         config = load_node_config(flags, file)
         node_id, is_voter = config.node_id, config.is_voter
         raft = {member.id: member.raft_address for member in config.voters if is_voter}
         voters = [VoterAddress(name, (url,), raft.get(name, "")) for name, url in sorted(known_voters(config).items())]
-        verify = NodeTlsContexts(config.tls).http_client if config.tls is not None else True
+        if config.ca_text:
+            verify = ssl.create_default_context(cadata=config.ca_text)
+        elif config.tls is not None:
+            verify = NodeTlsContexts(config.tls).http_client
     # Before the first start, the data directory does not exist; it will be on the disk of its nearest ancestor.
     data_dir = config.data_dir.absolute()
     directory = next(path for path in (data_dir, *data_dir.parents) if os.path.lexists(path))

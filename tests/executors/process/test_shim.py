@@ -5,6 +5,7 @@ import errno
 import json
 import os
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -187,6 +188,27 @@ def test_a_program_that_ignores_sigterm_is_killed_after_its_grace(keep: Keep) ->
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "stop")
     assert time.monotonic() - began >= 0.3
+
+
+@pytest.mark.parametrize("wrapper", [("sh", "-c", '"$@"; true', "sh"), ("bwrap", "--bind", "/", "/", "--unshare-pid")])
+@pytest.mark.parametrize(("save_s", "grace_s", "saves"), [(0.2, 30.0, True), (60.0, 0.2, False)])
+def test_a_program_keeps_its_grace_period_when_sigterm_kills_its_wrapper(
+    keep: Keep, wrapper: tuple[str, ...], save_s: float, grace_s: float, saves: bool
+) -> None:
+    if not shutil.which(wrapper[0]) or subprocess.run([*wrapper, "true"], capture_output=True, check=False).returncode:
+        pytest.skip(f"{wrapper[0]} does not work here")
+    program = (
+        "import signal, time; signal.pthread_sigmask(signal.SIG_BLOCK, [15]); print('up', flush=True); "
+        f"signal.sigwait([15]); time.sleep({save_s}); open('saved', 'w')"
+    )
+    argv = [*wrapper, sys.executable, "-S", "-c", program]
+    code = f"import os; os.execvp({wrapper[0]!r}, {argv!r})"
+    kept = keep(code, grace_s=grace_s)
+    kept.says("up")
+    process_control.request_graceful_stop(kept.identity, BOOT)
+    assert kept.ended().cause == "stop"
+    assert (kept.folder / "saved").exists() == saves
+    assert not shim.find_job_pids(str(kept.folder))
 
 
 def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:

@@ -14,11 +14,11 @@ from ringrift_cluster.config.derived_config import (
     NodeConfig,
     load_node_config,
     resolve_node_config,
-    resolve_shell_fallbacks,
 )
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_node_id
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.config.shell_fallbacks import resolve_shell_fallbacks
 from tests.support.messages import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"

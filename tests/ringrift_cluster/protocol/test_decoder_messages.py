@@ -57,5 +57,5 @@ def test_a_node_setting_error_names_the_file_only_if_the_value_comes_from_it(tmp
 def test_an_empty_path_is_refused_instead_of_meaning_the_current_directory(tmp_path: Path, name: str):
     file = tmp_path / "node.toml"
     file.write_text(f'{name} = ""\n')
-    with pytest.raises(node_settings.SettingsError, match=name):
+    with pytest.raises(settings_loader.SettingsError, match=name):
         settings_loader.load_node_settings({}, file)

@@ -1,0 +1,92 @@
+"""The `join-command` command, which prints the line that joins a container or VM to the cluster."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from typing import Annotated
+from urllib.parse import urlsplit
+
+import click
+import msgspec
+
+from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.config.members import SettingsError, is_loopback
+from ringrift_cluster.config.settings_loader import load_node_settings
+from ringrift_cluster.fleet.join_line import format_join_line
+from ringrift_cluster.protocol.tokens import NewToken
+from ringrift_cluster.security.join_value import VARIABLE, JoinValue
+from ringrift_cluster.security.trust import extract_certificates
+from statemachine.types import Scope
+
+MAX_LIFETIME_S = 365 * 86_400
+
+
+class JoinCommand(msgspec.Struct, frozen=True):
+    #: The name of the join token, for `token revoke`.
+    name: str
+    value: str
+    line: str
+
+
+def join_command(
+    call: CliContext,
+    uses: Annotated[int, Option(help="Number of node IDs that may join. 0 means unlimited.", min=0)] = 0,
+    expires: Annotated[str, Option(help="How long machines can join, such as 12h or 7d. At most 365d.")] = "7d",
+    labels: Annotated[str, Option(help="Comma-separated labels of the nodes.")] = "",
+    extra: Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")] = "",
+    name: Annotated[str, Option(help="Name of the join token. Default: a generated name.")] = "",
+    env: Annotated[
+        bool, Option("--env", help="Print only the variables, for an image that contains the node.")
+    ] = False,
+) -> None:
+    """Print a line that joins a container or VM to the cluster.
+
+    The line verifies a voter against the cluster's CA, installs the voter's release and starts an ephemeral follower.
+    Options of `serve` can be appended to it. The cluster must use TLS and tokens.
+
+    The line is a secret: it admits a machine that can read project code and report results. Hosting providers can read
+    start scripts.
+    """
+    lifetime_s = parse_duration_seconds(expires, "--expires")
+    if not 1 <= lifetime_s <= MAX_LIFETIME_S:
+        raise fail(f"--expires {expires} is out of range; use a duration from 1s to 365d.", EXIT_USAGE)
+    if extra and (env or not re.fullmatch(r"[\w-]+(,[\w-]+)*", extra)):
+        raise fail(f"invalid --extra {extra!r}; use a list such as workloads,s3, and do not use --env.", EXIT_USAGE)
+    try:
+        label_list = load_node_settings({"labels": labels}).labels
+    except SettingsError as error:
+        raise fail(str(error), EXIT_USAGE) from error
+    urls = {voter.node_id: urlsplit(voter.address) for voter in call.client.voters().voters if voter.address}
+    if call.ca is None or not urls or not call.client.token_own().name:
+        raise fail(
+            "join-command requires a cluster with TLS and tokens, because machines download code from it; see"
+            " `ringrift-node certs --help`, and set RINGRIFT_TLS_CA.",
+            EXIT_USAGE,
+        )
+    ca = extract_certificates(call.ca.read_text(encoding="ascii", errors="replace"))
+    request = NewToken(
+        name=name or f"join-{secrets.token_hex(3)}",
+        scope=Scope.JOIN,
+        expires_seconds=lifetime_s,
+        uses=uses,
+        ephemeral=True,
+    )
+    token = call.client.token_create(request)
+    value = JoinValue({node: url.netloc for node, url in urls.items()}, ca, token.secret).encode()
+    variables = {VARIABLE: value} | ({"RINGRIFT_LABELS": ",".join(label_list)} if label_list else {})
+    line = format_join_line(variables, ["--extra", extra] if extra else [])
+    if call.as_json:
+        call.emit(JoinCommand(token.name, value, line), lambda _: ())
+        return
+    click.echo("\n".join(f"{variable}={text}" for variable, text in variables.items()) if env else line)
+    click.echo(
+        f"This secret expires in {format_duration(int(lifetime_s * 1000))}. To revoke it and its nodes, run"
+        f" `ringrift-node token revoke {token.name} --nodes`.",
+        err=True,
+    )
+    if all(is_loopback(url.hostname or "") for url in urls.values()):
+        click.echo("The voters have loopback addresses, so the line works only on their machine.", err=True)

@@ -1,0 +1,44 @@
+"""How signals and a removal from the cluster stop an ephemeral node."""
+
+from __future__ import annotations
+
+import signal
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ringrift_cluster.api.context import ShutdownRequest
+from ringrift_cluster.node.lifecycle import EXIT_HALTED, NodeShutdown, check_follower
+from statemachine.cluster.tokens import NODE_EXPIRED
+
+
+@pytest.fixture
+def shutdown(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("os._exit", lambda code: pytest.fail(f"exit {code}"))
+    shutdown = NodeShutdown(stop_jobs=False, handover_s=600.0)
+    yield shutdown
+    shutdown.cancel_deadline()
+
+
+def test_later_signals_neither_interrupt_nor_extend_a_handover(shutdown: NodeShutdown):
+    shutdown.on_signal(signal.SIGUSR1)
+    deadline_s = shutdown.deadline_s
+    for number in (signal.SIGTERM, signal.SIGTERM, signal.SIGUSR1):
+        shutdown.on_signal(number)
+    assert shutdown.deadline_s == deadline_s is not None
+
+
+def test_a_restart_is_not_a_handover(shutdown: NodeShutdown):
+    shutdown.begin(ShutdownRequest("requested", stop_jobs=False, restart=True))
+    assert (shutdown.deadline_s, shutdown.restarts) == (None, True)
+
+
+@pytest.mark.parametrize(("reason", "restarts", "code"), [(NODE_EXPIRED, True, 0), ("revoked", False, EXIT_HALTED)])
+def test_a_node_joins_again_after_a_partition_but_not_after_a_revocation(
+    shutdown: NodeShutdown, reason: str, restarts: bool, code: int
+):
+    config: Any = SimpleNamespace(node_id="pod", join_token="secret")
+    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
+    check_follower(config, shutdown, replica, replica, "")
+    assert (shutdown.restarts, shutdown.exit_code, shutdown.deadline_s) == (restarts, code, None)
