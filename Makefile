@@ -152,7 +152,7 @@ nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
 	$(BIN)/python -m pytest -q tests/cluster/test_nat.py
 	$(LONG_TESTS)
 
-chaos: $(STAMP) ## run 500 jobs on 4 agents while killing agents, shims, jobs and voters (SEED=1 ARGS="--jobs 500")
+chaos: $(STAMP) ## run 500 jobs while killing nodes, their disks, shims and jobs (SEED=1 ARGS="--jobs 500")
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
 	$(LONG_TESTS)
 

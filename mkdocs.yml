@@ -75,6 +75,7 @@ nav:
       - operations/nodes.md
       - operations/voters.md
       - operations/spot-instances.md
+      - operations/ephemeral-nodes.md
       - operations/nat.md
       - operations/gpus.md
       - operations/ssh-hosts.md

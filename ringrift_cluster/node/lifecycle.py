@@ -35,7 +35,7 @@ EXIT_HALTED = 70
 EXIT_RESTART = 75
 
 #: The fraction of the handover time after which the process exits, whatever its state.
-EXIT_BY = 0.98
+HARD_STOP_FRACTION = 0.98
 #: Interval between checks of each shutdown condition.
 CHECK_INTERVAL_S = 0.5
 #: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
@@ -107,7 +107,7 @@ class NodeShutdown:
         """Set the deadline of an ephemeral node, and enforce it from a thread in case the event loop is blocked."""
         if self._handover_s is not None and self.deadline_s is None:
             self.deadline_s = time.monotonic() + self._handover_s
-            self._deadline_timer = threading.Timer(self._handover_s * EXIT_BY, self._exit_at_deadline)
+            self._deadline_timer = threading.Timer(self._handover_s * HARD_STOP_FRACTION, self._exit_at_deadline)
             self._deadline_timer.daemon = True
             self._deadline_timer.start()
 

@@ -19,8 +19,9 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine import settings as st
-from statemachine.commands.work import AddWork, CancelWork
+from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
+from statemachine.types import Needs
 from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
@@ -66,7 +67,12 @@ class Site:
 
     def submit(self, habit: str = "plain") -> None:
         template = Template(argv=("{python}", "-c", COUNTER, str(self.trace), habit))
-        self.voter.propose(setting("template/count", template), AddWork(self.name, "selfplay", template="count"))
+        self.submit_template(template)
+
+    def submit_template(self, template: Template) -> None:
+        """Add an item for this test's node only, because the killed node of an earlier test may still seem alive."""
+        item = AddWork(self.name, "selfplay", template="test", needs=Needs(peers=(self.name,)))
+        self.voter.propose(setting("template/test", template), item)
 
     def steps(self, word: str) -> list[int]:
         lines = self.trace.read_text().splitlines() if self.trace.exists() else []
@@ -103,8 +109,6 @@ def site(voter: NodeProcess, tmp_path: Path) -> Iterator[Site]:
     site = Site(voter, tmp_path)
     yield site
     site.kill_all()
-    if site.name in site.table("work"):
-        voter.propose(CancelWork(site.name))
 
 
 def test_a_job_resumes_on_an_empty_disk_after_each_kind_of_signal(site: Site):
@@ -143,7 +147,7 @@ def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_ch
 
 def test_a_counted_result_survives_a_kill_without_notice(site: Site):
     argv = ("{python}", str(WORKLOAD), "--name", "{work}", "--seconds", "0")
-    site.voter.propose(setting("template/play", Template(argv=argv)), AddWork(site.name, "selfplay", template="play"))
+    site.submit_template(Template(argv=argv))
     site.start()
     eventually(lambda: site.table("work")[site.name]["status"] == "completed", "the result", 60.0)
     site.kill_all()

@@ -34,7 +34,15 @@ from statemachine.commands.jobs import (
     SaveCheckpoint,
 )
 from statemachine.commands.orphans import ReportOrphans
-from statemachine.commands.peers import DrainGpu, DrainPeer, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
+from statemachine.commands.peers import (
+    DrainGpu,
+    DrainPeer,
+    JoinEphemeralPeer,
+    JoinPeer,
+    LeavePeer,
+    RecordHeartbeats,
+    VouchForPeer,
+)
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
@@ -58,6 +66,7 @@ def test_a_command_that_is_not_listed_is_for_administrators(kind: type[Effect], 
 
 OTHERS: list[Command] = [
     JoinPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts()),
+    JoinEphemeralPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts()),
     LeavePeer("gpu-2", 1),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
     RecordHeartbeats((Beat("gpu-1", 1), Beat("gpu-2", 1))),

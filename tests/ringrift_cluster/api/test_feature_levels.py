@@ -13,6 +13,7 @@ from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel
 from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.peers import JoinEphemeralPeer
 from statemachine.commands.plans import ForfeitMatch, StartPlan
 from statemachine.commands.populations import EndRound
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, StartSearch
@@ -81,5 +82,5 @@ def test_every_gated_command_has_a_description() -> None:
         RecordRating,
         AddWork3,
     }
-    of_agents = {ReportOrphans, ReportCheckpointProblem}
+    of_agents = {ReportOrphans, ReportCheckpointProblem, JoinEphemeralPeer}
     assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}

@@ -8,7 +8,7 @@ from tests.support.endpoints import ENDPOINTS
 #: Any other GET needs `read`, and any other route needs `admin`.
 EXCEPTIONS: dict[Scope | None, tuple[str, ...]] = {
     None: ("GET /health", "GET /ready"),
-    Scope.JOIN: ("POST /tokens/join",),
+    Scope.JOIN: ("POST /tokens/join", "GET /fleet/installer"),
     # The first changes nothing; the others authorize each command or request that they carry.
     Scope.READ: ("POST /admin/jobs/reset-stale", "POST /propose", "POST /relay/forward"),
     Scope.ADMIN: ("GET /tokens",),

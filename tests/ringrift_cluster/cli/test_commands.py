@@ -64,7 +64,7 @@ def test_every_command_says_what_it_does_and_so_does_every_option() -> None:
 
 def test_serve_takes_every_setting_but_the_secrets_themselves() -> None:
     flags = {p.name for p in ALL[("serve",)].params} - {"config"}
-    assert set(Settings.model_fields) - flags == {"alert_url", "auth_token", "cluster_secret", "join_token"}
+    assert set(Settings.model_fields) - flags == {"alert_url", "auth_token", "cluster_secret", "join", "join_token"}
     assert flags <= set(Settings.model_fields)
 
 
@@ -298,6 +298,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
         ("losses",),  # test_losses.py
+        ("join-command",),  # tests/cluster/test_join_command.py
         ("doctor",),  # tests/cluster/test_doctor.py
     }  # fmt: skip
     others |= {path for path in ALL if path[0] == "branch"}  # test_branches.py
