@@ -106,7 +106,10 @@ def show(
     call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID. Default: the newest test.", ids="abtest")] = "",
 ) -> None:
-    """Show the current result of an A/B test, its pair counts, and its log-likelihood ratio (LLR) over time."""
+    """Show the current result of an A/B test.
+
+    The output includes the pair counts and the log-likelihood ratio (LLR) over time.
+    """
 
     def format_test(test: AbTest) -> Iterable[Printable]:
         yield from _format_test_details(test)

@@ -71,7 +71,10 @@ def listing(
 
 @app.command("show")
 def show(call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
-    """Show the result of one gauntlet, its pair counts, and its log-likelihood ratio (LLR) over time."""
+    """Show the result of one gauntlet.
+
+    The output includes the pair counts and the log-likelihood ratio (LLR) over time.
+    """
     gauntlet_id = expand_id_prefix(call.client, "gauntlet", gauntlet_id)
     for page in all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:

@@ -52,7 +52,8 @@ ALL = dict(commands(root))
 def test_every_command_that_shows_something_takes_json() -> None:
     assert len(ALL) > 20
     without = {path for path, command in ALL.items() if not any("--json" in p.opts for p in command.params)}
-    assert without == {(name,) for name in STARTERS}
+    # `workload schema` always prints JSON.
+    assert without == {("workload", "schema"), *((name,) for name in STARTERS)}
 
 
 def test_every_command_says_what_it_does_and_so_does_every_option() -> None:
@@ -297,6 +298,8 @@ def test_all_commands_are_called_by_some_test() -> None:
         ("settings", "remove"),  # test_settings.py
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("work", "get"), ("games", "get"), ("abtest", "games"),  # test_downloads.py
+        ("init",),  # test_init.py
+        ("games", "create"),  # test_create_game.py
         ("losses",),  # test_losses.py
         ("join-command",),  # tests/cluster/test_join_command.py
         ("doctor",),  # tests/cluster/test_doctor.py
