@@ -3,6 +3,8 @@
 The setting is recomputed on every poll. Its records outlive the machines, so that the daily and monthly budgets can be
 enforced, a machine that reappears is recognized, and a machine type whose nodes never join is no longer launched.
 Totals are rounded up.
+
+A pilot is a machine that is a job of a batch scheduler. While it is queued, it costs nothing and has no join deadline.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ class RentalCosts(Struct, frozen=True):
 
 def rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
     """Return the current hourly rate and the recent total costs of the rented machines."""
-    live = [rental for rental in rentals.machines.values() if not rental.gone]
+    live = [rental for rental in rentals.machines.values() if not rental.gone and not rental.is_queued]
 
     def within(span_ms: int) -> int:
         start_ms = now_ms - span_ms
@@ -62,6 +64,9 @@ class ProviderReport(Struct, frozen=True):
     gone: Collection[str]
     #: Hourly price of each machine type, in cents.
     prices: Mapping[str, int]
+    #: The machine types whose machines are pilots, and the names of the machines that are listed as queued.
+    pilot_types: Collection[str] = ()
+    queued: Collection[str] = ()
 
 
 def update_rentals(
@@ -78,15 +83,17 @@ def update_rentals(
             new = _rental_outside_inventory(name, old, now_ms, cluster_id, report)
         elif machine.rented is not None:
             old = old or Rental(machine.rented.type, machine.rented.cents, machine.rented.since_ms or now_ms)
+            if name not in previous.machines and old.type in report.pilot_types:
+                old = replace(old, queued_ms=old.billed_ms)
             new = _rental_in_inventory(name, old, machine, machine.rented, state, policy, report)
         else:
             new = None  # An operator has marked the machine as not rented.
-        if old is not None and not old.gone and (new is None or new.gone or new.cents != old.cents):
+        if old is not None and not old.gone and (new is None or new.gone or _charged_cents(new) != _charged_cents(old)):
             _accrue_machine_cost(hours, old, now_ms)
             new = replace(new, billed_ms=now_ms) if new is not None else None
         if new is not None:
             machines[name] = new
-            if old is not None and old.node != new.node:
+            if old is not None and new.node not in (old.node, "awaited"):
                 failures[new.type] = 0 if new.node == "joined" else failures.get(new.type, 0) + 1
     return Rentals(machines, dict(sorted(hours.items())), failures)
 
@@ -112,17 +119,37 @@ def _rental_in_inventory(
     name: str, old: Rental, machine: Machine, rented: Rented, state: State, policy: Autoscaling, report: ProviderReport
 ) -> Rental:
     """Return the updated rental record of a machine that is in the inventory, running or being terminated."""
-    gone, join_status = name in report.gone, old.node
-    if name in state.peers:
+    if old.queued_ms or old.type in report.pilot_types:
+        old = _update_pilot(name, old, state, report)
+    gone, join_status, peer = name in report.gone, old.node, state.peers.get(name)
+    # The node of a requeued pilot is still listed from its previous run.
+    if peer is not None and (not old.queued_ms or peer.heard_at_ms > old.queued_ms or is_node_alive(state, name)):
         join_status = "joined"
     elif join_status == "awaited" and not rented.ending:
         # The launch failed if the join timeout passed, or if the machine was created and vanished before joining.
-        timed_out = state.now_ms - rented.since_ms >= join_timeout_ms(policy)
+        timed_out = not old.is_queued and state.now_ms - (old.started_ms or rented.since_ms) >= join_timeout_ms(policy)
         join_status = "failed" if timed_out or (gone and machine.provider_id) else join_status
     # The recorded price never falls, because a lower price may apply only to new machines.
     price = max(rented.cents, _hourly_price(rented.type, report)) * report.copies.get(name, 1)
     ending_ms = (old.ending_ms or state.now_ms) if rented.ending else 0
     return replace(old, cents=max(old.cents, price), node=join_status, ending_ms=ending_ms, gone=gone)
+
+
+def _update_pilot(name: str, old: Rental, state: State, report: ProviderReport) -> Rental:
+    """Record that a pilot has started or has been requeued. A live node proves that its pilot is running."""
+    is_alive = is_node_alive(state, name)
+    if name in report.queued and not is_alive:
+        if old.is_queued and old.node != "joined":
+            return old
+        return replace(old, queued_ms=state.now_ms, started_ms=0, node="awaited" if old.node == "joined" else old.node)
+    if not old.started_ms and (is_alive or name in report.copies):
+        return replace(old, queued_ms=old.queued_ms or old.billed_ms, started_ms=state.now_ms)
+    return old
+
+
+def _charged_cents(rental: Rental) -> int:
+    """Return the hourly price that a machine currently incurs."""
+    return 0 if rental.is_queued else rental.cents
 
 
 def reappeared_machines(rentals: Rentals, state: State, present: Collection[str]) -> dict[str, Machine]:
@@ -139,9 +166,13 @@ def reappeared_machines(rentals: Rentals, state: State, present: Collection[str]
 def machines_yet_to_join(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]:
     """Return the rented machines whose node has not joined yet but is still expected to."""
     records = rentals.machines
-    return {
-        name for name in rented if name not in state.peers and (name not in records or records[name].node == "awaited")
-    }
+
+    def is_expected(name: str) -> bool:
+        if name not in records:
+            return name not in state.peers
+        return records[name].node == "awaited" and (name not in state.peers or bool(records[name].queued_ms))
+
+    return set(filter(is_expected, rented))
 
 
 def is_node_alive(state: State, node: str) -> bool:
@@ -163,7 +194,7 @@ def trial_launches_left(rentals: Rentals, machine_type: str, starting: Iterable[
 def _accrue_machine_cost(hours: Counter[int], rental: Rental, now_ms: int) -> None:
     """Add a machine's cost since it was last billed to the hourly totals in `hours`."""
     start_ms = max(rental.billed_ms, now_ms - MONTH_MS)
-    for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1) if rental.cents else ():
+    for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1) if _charged_cents(rental) else ():
         ran_ms = min(now_ms, (hour + 1) * HOUR_MS) - max(start_ms, hour * HOUR_MS)
         if ran_ms > 0:
             hours[hour] += rental.cents * ran_ms

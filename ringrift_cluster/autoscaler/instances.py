@@ -38,6 +38,9 @@ class ProviderInstance(Struct, frozen=True):
     name: str
     id: str = ""
     address: str = ""
+    #: Whether a pilot is waiting for an allocation, and the batch scheduler's reason.
+    queued: bool = False
+    reason: str = ""
 
 
 class ProviderCall(Struct, frozen=True):
@@ -83,7 +86,14 @@ class RemoveMachine(Struct, frozen=True):
     """The step that removes a machine from the inventory."""
 
 
-Step = UpdateMachine | DrainNode | TerminateMachine | RemoveMachine
+class ReleaseNode(Struct, frozen=True):
+    """The step that records the departure of a pilot's node, which requeues its jobs before their leases expire."""
+
+    incarnation: int
+    reason: str
+
+
+Step = UpdateMachine | DrainNode | ReleaseNode | TerminateMachine | RemoveMachine
 
 
 def group_by_name(
@@ -144,6 +154,8 @@ def next_machine_step(
     ending = machine.rented is not None and machine.rented.ending
     if call is not None and call.ended_ms is None:
         return None
+    if release := _release_step(state, name, instances, gone=gone):
+        return release
     if gone and (not ending or (call is not None and call.verb == "destroy")):
         return RemoveMachine()
     if ending:
@@ -156,6 +168,23 @@ def next_machine_step(
     if instances and machine.provider_id not in {instance.id or name for instance in instances}:
         return UpdateMachine(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
     return None
+
+
+def _release_step(state: State, name: str, instances: Sequence[ProviderInstance], *, gone: bool) -> ReleaseNode | None:
+    """Return a step that releases an unreachable ephemeral node if the provider proves that its pilot has stopped."""
+    peer, rental = state.peers.get(name), state.rentals.machines.get(name)
+    if peer is None or rental is None or not (rental.queued_ms and peer.ephemeral):
+        return None
+    if peer.left or peer.status is PeerStatus.ALIVE:
+        return None
+    if gone:
+        return ReleaseNode(peer.incarnation, "its pilot has ended")
+    return ReleaseNode(peer.incarnation, "its pilot was requeued") if is_queued(instances) else None
+
+
+def is_queued(instances: Sequence[ProviderInstance]) -> bool:
+    """Check whether a machine is listed and none of its entries is running."""
+    return bool(instances) and all(instance.queued for instance in instances)
 
 
 def _is_destroy_retry_due(
@@ -216,7 +245,10 @@ def inventory_mismatch_warnings(
     late_ms: int,
     rentals: Rentals,
 ) -> Iterator[str]:
-    """Yield warnings about differences between the provider's list and the cluster's inventory."""
+    """Yield the number of queued pilots, and warnings about differences between the list and the inventory."""
+    if queued := [duplicates[0] for name, duplicates in present.items() if name in rented and is_queued(duplicates)]:
+        reasons = ", ".join(sorted({instance.reason for instance in queued if instance.reason}))
+        yield f"queued pilots: {len(queued)}{f' ({reasons})' if reasons else ''}"
     if untracked := sorted(unknown):
         yield (
             f"the provider lists machines that are not in this cluster's inventory: {', '.join(untracked)}; "

@@ -1,7 +1,7 @@
 """Calls the cloud provider, which is an external command with four subcommands that read and write JSON.
 
     PROVIDER types            list the available machine types and their prices
-    PROVIDER list             list the machines that are running or starting
+    PROVIDER list             list the machines that are running, starting or queued
     PROVIDER create < JSON    launch a machine with the given name
     PROVIDER destroy < JSON   terminate a machine; succeeds if the machine is already gone
 
@@ -24,8 +24,9 @@ from msgspec import Meta, Struct
 
 from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
-from ringrift_cluster.autoscaler.policy import MachineOffer, build_peer_facts
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 
+MAX_REASON_CHARS = 100
 QUERY_TIMEOUT_S = 60.0
 #: Launching a cloud machine can take several minutes.
 CREATE_TIMEOUT_S = PROVIDER_CALL_TIMEOUT_MS / 1000
@@ -49,6 +50,8 @@ class MachineType(Struct, frozen=True):
     gpus: Annotated[int, Meta(ge=0, le=64)] = 0
     gpu_memory_gb: Annotated[float, Meta(ge=0, le=1_000_000)] = 0.0
     labels: tuple[str, ...] = ()
+    max_queued: Annotated[int, Meta(ge=0)] = 0
+    max_running: Annotated[int, Meta(ge=0)] = 0
 
 
 class ListedMachine(Struct, frozen=True):
@@ -59,10 +62,15 @@ class ListedMachine(Struct, frozen=True):
     address: Annotated[str, Meta(max_length=256)] | None = None
     #: Set only by `create`: the reason why the type is unavailable and no machine was created.
     sold_out: str = ""
+    #: `queued` for a pilot that is waiting. Other values are ignored, because clouds have fields with these names too.
+    state: Any = None
+    reason: Any = None
 
     def to_provider_instance(self) -> ProviderInstance:
         name, number = ("" if value is None else str(value) for value in (self.name, self.id))
-        return ProviderInstance(name, number, self.address or "")
+        is_queued = self.state == "queued"
+        reason = self.reason[:MAX_REASON_CHARS] if is_queued and isinstance(self.reason, str) else ""
+        return ProviderInstance(name, number, self.address or "", is_queued, reason)
 
 
 class LaunchRequest(Struct, frozen=True):
@@ -102,6 +110,8 @@ class Provider:
                     machine_type.gpu_memory_gb,
                     machine_type.labels,
                 ),
+                machine_type.max_queued,
+                machine_type.max_running,
             )
             for machine_type in by_name.values()
         ]
@@ -120,7 +130,8 @@ class Provider:
         return machine.to_provider_instance()
 
     async def destroy(self, machine: ProviderInstance) -> None:
-        await self._ask("destroy", machine, None, CREATE_TIMEOUT_S)
+        request = {"name": machine.name, "id": machine.id, "address": machine.address}
+        await self._ask("destroy", request, None, CREATE_TIMEOUT_S)
 
     async def _ask(self, verb: str, request: object, output_type: Any, timeout_s: float) -> Any:
         """Run a subcommand and decode its output as `output_type`, or ignore it if that is None.

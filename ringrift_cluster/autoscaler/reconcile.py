@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ringrift_cluster.autoscaler import budget, instances
 from ringrift_cluster.autoscaler import costs as rentals
-from ringrift_cluster.autoscaler import instances
 from ringrift_cluster.autoscaler import policy as scaling_policy
 from ringrift_cluster.autoscaler.instances import AbsenceRecord, ProviderCall, ProviderInstance, RemoveMachine, Step
-from ringrift_cluster.autoscaler.policy import MachineOffer, ScalingDecision, ScalingMemory
-from statemachine.nodes.rentals import untracked_machines
+from ringrift_cluster.autoscaler.offers import MachineOffer
+from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
+from statemachine.nodes.rentals import machine_name_prefix, untracked_machines
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
+
+#: A pilot's join token is named with this prefix and the pilot's name.
+PILOT_TOKEN_PREFIX = "pilot-"  # noqa: S105 - a name, not a secret
 
 
 class LeaderScalingState(Struct, frozen=True):
@@ -27,6 +31,8 @@ class LeaderScalingState(Struct, frozen=True):
     hidden: Mapping[str, AbsenceRecord] = {}
     #: Time since which each machine has been idle.
     idle_since_ms: Mapping[str, int] = {}
+    #: Time since which there has been no work for each queued pilot.
+    unneeded_since_ms: Mapping[str, int] = {}
 
 
 class ProviderView(Struct, frozen=True):
@@ -43,6 +49,8 @@ class ProviderView(Struct, frozen=True):
     calls: Mapping[str, ProviderCall]
     #: Time of the most recent termination, or the time at which this node became the leader.
     ended_at_ms: int
+    #: The machine types whose machines are pilots.
+    pilot_types: Collection[str] = ()
 
 
 class ScalingPlan(Struct, frozen=True):
@@ -56,6 +64,8 @@ class ScalingPlan(Struct, frozen=True):
     steps: Mapping[str, Step]
     #: Warnings for the operator.
     oddities: tuple[str, ...]
+    #: The join tokens of pilots that no longer exist.
+    obsolete_tokens: tuple[str, ...]
 
 
 def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingState, view: ProviderView) -> ScalingPlan:
@@ -63,6 +73,9 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
     rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
     present = instances.group_by_name(view.listed or (), rented)
+    pilots = {name for name, rental in known.rentals.machines.items() if rental.queued_ms}
+    pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
+    queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
     missing, hidden, gone = known.missing, known.hidden, set[str]()
     if view.listed is not None:
         unlisted = {*rented, *untracked_machines(known.rentals, machines)} - present.keys()
@@ -74,9 +87,15 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         }
         missing = instances.record_absences(missing, lost, view.asked_ms)
         hidden = instances.record_absences(hidden, alive, view.asked_ms)
-        gone = {name for name in lost if instances.is_machine_gone(missing[name], view.calls.get(name), policy.late_ms)}
-    hurry = scaling_policy.is_short_of_money(state, policy, rental_terms, known.rentals)
-    over_budget = scaling_policy.is_over_budget(state, policy, rental_terms, known.rentals)
+        for name in lost:
+            # Unlike a cloud, a batch scheduler lists every job from the moment at which it has accepted the job.
+            is_accepted_pilot = name in pilots and name in rented and bool(rented[name].provider_id)
+            if instances.is_machine_gone(
+                missing[name], view.calls.get(name), 0 if is_accepted_pilot else policy.late_ms
+            ):
+                gone.add(name)
+    hurry = budget.is_short_of_money(state, policy, rental_terms, known.rentals)
+    over_budget = budget.is_over_budget(state, policy, rental_terms, known.rentals)
     steps = {}
     for name, machine in rented.items():
         listed_instances, call = present.get(name, ()), view.calls.get(name)
@@ -95,16 +114,14 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
             steps[name] = step
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveMachine)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
-    new_rentals = rentals.update_rentals(
-        known.rentals, state, policy, view.cluster_id, rentals.ProviderReport(copies, removed, view.prices)
-    )
+    report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
+    new_rentals = rentals.update_rentals(known.rentals, state, policy, view.cluster_id, report)
     idle_since_ms = scaling_policy.idle_start_times(state, known.idle_since_ms, rental_terms, new_rentals)
-    decision = scaling_policy.decide_scaling(
-        state, policy, view.offers, ScalingMemory(idle_since_ms, view.ended_at_ms, new_rentals)
-    )
+    memory = ScalingMemory(idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued)
+    decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
     return ScalingPlan(
         decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
-        known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms),
+        known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
         rented=rented,
         returned=rentals.reappeared_machines(new_rentals, state, present),
         steps=steps,
@@ -121,4 +138,15 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         )
         if view.listed is not None
         else (),
+        obsolete_tokens=_obsolete_pilot_tokens(state, view.cluster_id),
+    )
+
+
+def _obsolete_pilot_tokens(state: State, cluster_id: str) -> tuple[str, ...]:
+    """Return the valid join tokens of pilots that are no longer in the inventory."""
+    prefix, machines = PILOT_TOKEN_PREFIX + machine_name_prefix(cluster_id), state.machines()
+    return tuple(
+        name
+        for name, token in state.tokens.items()
+        if name.startswith(prefix) and not token.ended and name.removeprefix(PILOT_TOKEN_PREFIX) not in machines
     )

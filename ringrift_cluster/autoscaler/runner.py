@@ -24,21 +24,29 @@ from ringrift_cluster.autoscaler.instances import (
     DrainNode,
     ProviderCall,
     ProviderInstance,
+    ReleaseNode,
     RemoveMachine,
     Step,
     TerminateMachine,
     UpdateMachine,
 )
-from ringrift_cluster.autoscaler.policy import MachineOffer, ScalingDecision
+from ringrift_cluster.autoscaler.offers import PILOTS_LEVEL, MachineOffer
+from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
-from ringrift_cluster.autoscaler.reconcile import LeaderScalingState, ProviderView, ScalingPlan, build_scaling_plan
+from ringrift_cluster.autoscaler.reconcile import (
+    PILOT_TOKEN_PREFIX,
+    LeaderScalingState,
+    ProviderView,
+    ScalingPlan,
+    build_scaling_plan,
+)
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.peers import DrainPeer, RemovePeer
-from statemachine.commands.tokens import CreateToken
+from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
+from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RevokeToken
 from statemachine.errors import Code, Rejected
 from statemachine.nodes.rentals import machine_name_prefix
 from statemachine.replica import Replica, ReplicaError
@@ -198,6 +206,7 @@ class Autoscaler:
         now, memory = self._monotonic_s(), self._known
         if state.cluster.feature_level >= RENTALS_LEVEL:
             memory = replace(memory, rentals=state.rentals)
+        has_pilots = state.cluster.feature_level >= PILOTS_LEVEL
         view = ProviderView(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if self._sold_out.get(offer.type, (0.0, ""))[0] <= now],
@@ -206,6 +215,7 @@ class Autoscaler:
             asked_ms=asked_ms,
             calls=self._calls,
             ended_at_ms=self._ended_at_ms,
+            pilot_types={offer.type for offer in self._offers if offer.is_pilot and has_pilots},
         )
         scaling_plan = build_scaling_plan(state, policy, memory, view)
         self._rentals_version = None
@@ -263,6 +273,8 @@ class Autoscaler:
             if await self._put(name, replace(machine, rented=replace(_rental_record(machine), ending=reason)), machine):
                 self._ended_at_ms = self._replica.status().clock_ms
                 log.info("event=machine_ending machine=%s reason=%s", name, reason)
+        for token in scaling_plan.obsolete_tokens:
+            await self._propose(RevokeToken(token, "its pilot no longer exists"))
         # Launch last, so that a leader crash cannot leave both a machine and its replacement running.
         for offer in scaling_plan.decision.rent if may_rent else ():
             await self._rent_machine(provider, policy, offer)
@@ -276,7 +288,9 @@ class Autoscaler:
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms))
         if await self._put(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)
-            self._start_provider_call(name, "create", lambda: self._create_machine(provider, policy, name, machine))
+            self._start_provider_call(
+                name, "create", lambda: self._create_machine(provider, policy, name, machine, offer)
+            )
 
     async def _execute_machine_step(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
         """Execute the next step for a machine."""
@@ -287,6 +301,8 @@ class Autoscaler:
                 log.info("event=machine_waits machine=%s reason=%s", name, reason)
                 drain_reason = "its machine is being terminated"
                 await self._propose(DrainPeer(peer=name, drain=True, reason=drain_reason, deadline_ms=deadline_ms))
+            case ReleaseNode(incarnation, reason):
+                await self._propose(LeavePeer(name, incarnation, reason))
             case TerminateMachine(machines):
                 self._start_provider_call(name, "destroy", lambda: self._terminate_machines(provider, machines))
             case RemoveMachine():
@@ -310,9 +326,11 @@ class Autoscaler:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _create_machine(self, provider: Provider, policy: Autoscaling, name: str, machine: Machine) -> None:
-        access, machine_type = self._place, _rental_record(machine).type
-        token = await self._create_join_token(name, join_timeout_ms(policy)) if access.guarded else ""
+    async def _create_machine(
+        self, provider: Provider, policy: Autoscaling, name: str, machine: Machine, offer: MachineOffer
+    ) -> None:
+        access, machine_type = self._place, offer.type
+        token = await self._create_join_token(name, policy, offer) if access.guarded else ""
         try:
             instance = await provider.create(LaunchRequest(name, machine_type, access.cluster(), token, access.tls_ca))
         except ProviderFailed as error:
@@ -335,13 +353,18 @@ class Autoscaler:
         log.info("event=%s machine=%s id=%s", event, name, machine.provider_id)
         await self._put(name, None, machine)
 
-    async def _create_join_token(self, name: str, expires_in_ms: int) -> str:
+    async def _create_join_token(self, name: str, policy: Autoscaling, offer: MachineOffer) -> str:
+        """Create a machine's join token and return its secret."""
         secret = generate_secret()
+        if offer.is_pilot:
+            # A pilot can wait for days, and joins again after a requeue. Its token is revoked when the pilot is gone.
+            await self._propose(CreateEphemeralJoinToken(PILOT_TOKEN_PREFIX + name, hash_secret(secret), uses=1))
+            return secret
         token = CreateToken(
             name=f"{name}-{self._fresh_name()}",
             scope=Scope.JOIN,
             sha256=hash_secret(secret),
-            expires_in_ms=expires_in_ms,
+            expires_in_ms=join_timeout_ms(policy),
             uses=1,
         )
         await self._propose(token)

@@ -294,6 +294,8 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     day_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
     #: Maximum cost in any 30 days. If null, there is no monthly limit.
     month_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
+    #: If true, machines are also launched for self-play until the budgets are used. Requires a daily or monthly budget.
+    fill_budget: Annotated[bool, SinceLevel(4)] = False
     #: Another machine is rented when the number of pending items per node exceeds this.
     pending_per_node: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
     #: Maximum number of machines launched in one step.
@@ -304,7 +306,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     idle_ms: Span = 3_600_000
     #: Number of consecutive heartbeats that a silent machine must miss before it is terminated.
     failed_checks: Count = 5
-    #: Minimum time between two terminations.
+    #: Minimum time between two terminations. A queued pilot is cancelled after it has been unneeded for this long.
     down_pause_ms: Span = 300_000
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
@@ -326,6 +328,15 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
     ending_ms: Natural = 0
     #: Whether the provider no longer lists the machine.
     gone: bool = False
+    #: When a pilot last entered the queue of its batch scheduler. 0 for a machine that is not a pilot.
+    queued_ms: Annotated[Natural, SinceLevel(4)] = 0
+    #: When a pilot was first seen running after `queued_ms`, or 0 while it is queued.
+    started_ms: Annotated[Natural, SinceLevel(4)] = 0
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the machine is a pilot that is waiting for an allocation."""
+        return bool(self.queued_ms and not self.started_ms)
 
 
 class Rentals(Struct, frozen=True, forbid_unknown_fields=True):

@@ -146,6 +146,12 @@ def describe_field_conflict(value: Struct) -> str:
         return "cap_games must not be below floor_games"
     if isinstance(value, Autoscaling) and value.max_nodes < value.min_nodes:
         return "max_nodes must not be below min_nodes"
+    if (
+        isinstance(value, Autoscaling)
+        and value.fill_budget
+        and value.day_budget_cents is value.month_budget_cents is None
+    ):
+        return "fill_budget requires a spending limit; set day_budget_cents or month_budget_cents"
     if isinstance(value, GameConfig):
         if 0 < value.selfplay.ahead_games < value.training.games_between:
             return "selfplay.ahead_games must not be below training.games_between, or training would never start"

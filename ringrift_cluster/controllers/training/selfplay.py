@@ -1,13 +1,12 @@
 """Keeps self-play work items queued for each game config, and queues the creation of a new config's first model.
 
-The target number of unfinished items is the sum of the configs' `selfplay.stock` settings. If self-play runs on GPUs or
-jobs are sized by duration, the target is at least the cluster's job capacity plus one item per config, so that no node
-is idle. The total is divided among the configs according to their shares.
+The target number of unfinished items is the sum of the configs' `selfplay.stock` settings. If self-play runs on GPUs,
+jobs are sized by duration or the autoscaler fills its budget, the target is at least the cluster's job capacity plus
+one item per config, so that no node is idle. The total is divided among the configs according to their shares.
 """
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Mapping
 
@@ -16,19 +15,17 @@ from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_defaults import with_default_inputs
 from ringrift_cluster.controllers.work_items import build_stage_item, models_in_use, next_item_name, scheduled_params_at
 from ringrift_cluster.scheduler.node_cache import NodeCache, node_cache_for
+from ringrift_cluster.scheduler.selfplay_limits import mean_games_per_job, selfplay_job_limit
 from statemachine import queries
 from statemachine.accounting import speeds
-from statemachine.alarms.failing import failing_selfplay
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
-from statemachine.settings.game_configs import GameConfig, Selfplay
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Input, Needs
 from statemachine.work import availability
-from statemachine.work.window import select_training_window, totals_with_shared_games
 
 
 def queue_selfplay(state: State) -> list[Command]:
@@ -74,14 +71,15 @@ def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes:
         if config.selfplay.stock:
             configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
-    games_per_job = _mean_games_per_job(state)
+    fills_budget = state.autoscaling.enabled and state.autoscaling.fill_budget
+    games_per_job = mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
         limits = {
-            key: _job_limit(state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job))
+            key: selfplay_job_limit(state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job))
             for key, config in group.items()
         }
         total = sum(config.selfplay.stock for config in group.values())
-        if needs.gpus or any(config.selfplay.job_ms for config in group.values()):
+        if needs.gpus or fills_budget or any(config.selfplay.job_ms for config in group.values()):
             total = max(total, nodes.target_jobs(state, needs) + len(group))
         targets |= divide_by_share(total, {key: nodes.share[key] for key in group}, limits)
     return targets
@@ -100,36 +98,6 @@ def divide_by_share(total: int, shares: Mapping[str, float], limits: Mapping[str
         remaining_items -= allocation
         remaining_share -= shares[key]
     return allocations
-
-
-def _mean_games_per_job(state: State) -> dict[str, float]:
-    """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
-    games: dict[str, list[int]] = {}
-    for names in state.index.live_jobs.values():
-        for job in map(state.jobs.__getitem__, names):
-            if job.games:
-                games.setdefault(job.config, []).append(job.games)
-    return {key: sum(counts) / len(counts) for key, counts in games.items()}
-
-
-def _job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
-    """Return the maximum number of unfinished self-play items before training must consume the games already played.
-
-    The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating.
-    """
-    failing = failing_selfplay(state, key)
-    if failing is not None:
-        return int(state.now_ms >= failing.retry_at_ms)
-    if target_reached_reason(state, key):
-        return 0
-    if not selfplay.ahead_games:
-        return math.inf
-    totals = totals_with_shared_games(state, key)
-    unused = totals.untrained_game_count if totals else 0
-    if not select_training_window(state, key, 1, there=True):
-        # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
-        unused = 0
-    return max(math.ceil((selfplay.ahead_games - unused) / games_per_job), 0)
 
 
 def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Command]:

@@ -7,13 +7,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.policy import (
-    MachineOffer,
-    ScalingDecision,
-    ScalingMemory,
-    build_peer_facts,
-    decide_scaling,
-)
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
+from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory, decide_scaling
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import runner as scaling_runner
 from ringrift_cluster.autoscaler.instances import ProviderInstance
-from ringrift_cluster.autoscaler.policy import MachineOffer, build_peer_facts
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.fleet import inventory

@@ -1,0 +1,139 @@
+"""Determines the work that needs more machines: pending items, and self-play that the pipeline could still use."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from functools import cache, partial
+from itertools import islice
+
+from msgspec import Struct
+
+from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
+from ringrift_cluster.scheduler.selfplay_limits import mean_games_per_job, selfplay_job_limit
+from statemachine import queries
+from statemachine.alarms.failing import failing_selfplay
+from statemachine.evaluation.elo import target_reached_reason
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.settings import Autoscaling
+from statemachine.settings.game_configs import GameConfig
+from statemachine.state import State
+from statemachine.types import Needs
+from statemachine.work import availability
+from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
+
+#: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
+MAX_EXAMINED_ITEMS = 200
+#: The name of the controller that queues self-play.
+SELFPLAY_CONTROLLER = "population"
+#: Maximum number of configs whose reasons are listed in a decision.
+MAX_LISTED_CONFIGS = 3
+
+
+class WaitingDemand(Struct, frozen=True):
+    """A number of pending items with the same work type and resource needs that are waiting only for a node."""
+
+    work_type: str
+    needs: Needs
+    items: int
+
+
+def pending_demands(state: State) -> list[WaitingDemand]:
+    """Group the items that are ready to run by work type and resource needs, largest group first."""
+    live, unserved = state.index.live, cache(partial(availability.is_artifact_unavailable, state))
+    counts: Counter[tuple[str, Needs]] = Counter()
+    for work_type, _, group in state.index.groups():
+        last_key = None
+        for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
+            item = state.work[name]
+            if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, live):
+                continue
+            if input_obstacle(item, unserved):
+                continue
+            last_key = work_type, state.resource_needs(item.spec)
+            counts[last_key] += 1
+            if work_type in EXCLUSIVE_TYPES:
+                break
+        else:
+            if last_key is not None:
+                counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
+    return [WaitingDemand(work_type, needs, count) for (work_type, needs), count in counts.most_common()]
+
+
+def can_run(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
+    """Check whether a node could run an item if the node were idle."""
+    return placement_obstacle(node, work_type, needs, (), state.limits) is None
+
+
+class SelfplayDemand:
+    """The self-play jobs that the pipeline could use beyond the capacity of the nodes. Empty without `fill_budget`."""
+
+    def __init__(self, state: State, policy: Autoscaling, nodes: Iterable[Peer], rented: Collection[str]) -> None:
+        self._state = state
+        #: The number of jobs without a node, by resource needs. It is infinite if a config has no `ahead_games`.
+        self.jobs: dict[Needs, float] = {}
+        #: The reasons why configs need no more self-play.
+        self.limits: list[str] = []
+        if not policy.fill_budget:
+            return
+        self._max_jobs_per_gpu = cache(max_jobs_per_gpu(state))
+        self._add_configs()
+        for node in nodes:
+            self.add_node(node)
+        self._drop_needs_with_idle_machines(rented)
+
+    def capacity(self, node: Peer, needs: Needs) -> int:
+        """Return the number of self-play jobs with these needs that a node runs at once."""
+        return node_target_jobs(self._state, node, needs, self._max_jobs_per_gpu)
+
+    def add_node(self, node: Peer) -> None:
+        """Subtract a node's capacity from the demand."""
+        for needs in list(self.jobs):
+            self.jobs[needs] -= self.capacity(node, needs)
+            if self.jobs[needs] <= 0:
+                del self.jobs[needs]
+                self.limits.append("more nodes would put self-play ahead of training (selfplay.ahead_games)")
+
+    def _add_configs(self) -> None:
+        state = self._state
+        configs = {key: config for key, config in state.configs().items() if config.enabled and config.selfplay.stock}
+        if not state.controller(SELFPLAY_CONTROLLER).enabled:
+            self.limits.append(f"self-play is paused because controller/{SELFPLAY_CONTROLLER} is disabled")
+            return
+        if not configs:
+            self.limits.append("no config has self-play enabled")
+        games_per_job, reasons = mean_games_per_job(state), []
+        for key, config in configs.items():
+            jobs = selfplay_job_limit(
+                state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job)
+            )
+            if reason := _selfplay_pause_reason(state, key, config, jobs):
+                reasons.append(reason)
+            else:
+                needs = state.resource_needs(config.selfplay.stage)
+                self.jobs[needs] = self.jobs.get(needs, 0) + jobs
+        self.limits += reasons[:MAX_LISTED_CONFIGS]
+
+    def _drop_needs_with_idle_machines(self, rented: Collection[str]) -> None:
+        """Stop filling while a rented machine gets no self-play. More machines would be idle too."""
+        state = self._state
+        for name in rented:
+            node = state.peers.get(name)
+            if node is None or node.status is not PeerStatus.ALIVE or node.draining or state.index.live_jobs_of(name):
+                continue
+            for needs in [needs for needs in self.jobs if self.capacity(node, needs)]:
+                del self.jobs[needs]
+                self.limits.append(f"{name} can run self-play but has no job")
+
+
+def _selfplay_pause_reason(state: State, key: str, config: GameConfig, job_limit: float) -> str:
+    """Return the reason why a config cannot use more self-play, or an empty string."""
+    if not queries.champion_digest(state, key):
+        return f"{key} has no model yet"
+    if failing_selfplay(state, key) is not None:
+        return f"self-play of {key} is failing"
+    if target_reached_reason(state, key):
+        return f"{key} has reached its target_elo"
+    if not job_limit:
+        return f"self-play of {key} is ahead of training (selfplay.ahead_games is {config.selfplay.ahead_games})"
+    return ""

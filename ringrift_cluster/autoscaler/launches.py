@@ -1,0 +1,254 @@
+"""Chooses the machines to launch, and finds the queued pilots that are no longer needed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from ringrift_cluster.autoscaler.budget import BudgetChecker, sustainable_rate
+from ringrift_cluster.autoscaler.costs import trial_launches_left
+from ringrift_cluster.autoscaler.demand import SelfplayDemand, WaitingDemand, can_run
+from ringrift_cluster.autoscaler.offers import PILOTS_LEVEL, MachineOffer
+from statemachine.nodes.rentals import suspended_machine_types
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.settings import Autoscaling, Rentals, Rented
+from statemachine.state import State
+from statemachine.types import Needs
+
+
+class Capacity:
+    """The nodes that exist or are expected, compared with the work that needs nodes."""
+
+    def __init__(
+        self,
+        state: State,
+        policy: Autoscaling,
+        demands: Sequence[WaitingDemand],
+        nodes: Sequence[Peer],
+        rented: Collection[str],
+    ) -> None:
+        self._state = state
+        healthy_nodes = [replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes]
+        self._demands = demands
+        self.items = sum(demand.items for demand in demands)
+        self.node_count = len(nodes)
+        self._wanted_nodes = -(-self.items // policy.pending_per_node)
+        #: The demands that no node can run.
+        self.unrunnable = [demand for demand in demands if not any(self._runs(node, demand) for node in healthy_nodes)]
+        self.selfplay = SelfplayDemand(state, policy, healthy_nodes, rented)
+
+    @property
+    def shortfall(self) -> int:
+        """The number of additional nodes that the pending items justify."""
+        return self._wanted_nodes - self.node_count
+
+    @property
+    def unmet_demands(self) -> list[WaitingDemand]:
+        """The demands that need another node, starting with those that no node can run."""
+        others = [demand for demand in self._demands if demand not in self.unrunnable] if self.shortfall > 0 else []
+        return [*self.unrunnable, *others]
+
+    def expect(self, offer: MachineOffer | None) -> None:
+        """Count a machine that has yet to join. `offer` is None if the provider does not currently offer its type."""
+        self.node_count += 1
+        if offer is not None:
+            node = offer.idle_node()
+            self.unrunnable = [demand for demand in self.unrunnable if not self._runs(node, demand)]
+            self.selfplay.add_node(node)
+
+    def has_use_for(self, offer: MachineOffer | None) -> bool:
+        """Check whether another machine of this type would get work. An unknown type is assumed to run anything."""
+        if offer is None:
+            return bool(self.unmet_demands or self.selfplay.jobs)
+        node = offer.idle_node()
+        return any(self._runs(node, demand) for demand in self.unmet_demands) or any(
+            self.selfplay.capacity(node, needs) for needs in self.selfplay.jobs
+        )
+
+    def _runs(self, node: Peer, demand: WaitingDemand) -> bool:
+        return can_run(self._state, node, demand.work_type, demand.needs)
+
+
+def expect_starting_machines(
+    capacity: Capacity, offers: Sequence[MachineOffer], starting: Mapping[str, Rented], rentals: Rentals
+) -> list[str]:
+    """Add the starting machines to `capacity`, and return the queued pilots for which there is no work.
+
+    The oldest pilots are counted first, so that they keep their place in the queue.
+    """
+    offers_by_type = {offer.type: offer for offer in offers}
+    queued_ms = {name: rental.queued_ms for name, rental in rentals.machines.items() if rental.is_queued}
+    unneeded = []
+    for name in sorted(starting, key=lambda name: (queued_ms.get(name, 0), name)):
+        offer = offers_by_type.get(starting[name].type)
+        if name in queued_ms and not capacity.has_use_for(offer):
+            unneeded.append(name)
+        capacity.expect(offer)
+    return unneeded
+
+
+def choose_launches(
+    state: State,
+    policy: Autoscaling,
+    offers: Sequence[MachineOffer],
+    capacity: Capacity,
+    rented: Mapping[str, Rented],
+    starting: Mapping[str, Rented],
+    rentals: Rentals,
+) -> tuple[tuple[MachineOffer, ...], str]:
+    """Return the machines to launch now, and an explanation of what limits their number."""
+    summary = (
+        f"pending items: {capacity.items}, nodes: {capacity.node_count}, "
+        f"scale-up threshold: {policy.pending_per_node} items per node"
+    )
+    chosen: list[MachineOffer] = []
+    reasons = [summary]
+    if capacity.unmet_demands or capacity.selfplay.jobs:
+        if obstacle := _launch_obstacle(state, policy, offers, capacity, rented):
+            reasons.append(obstacle)
+        else:
+            if capacity.shortfall <= 0 and capacity.unrunnable:
+                reasons = [f"no node can run {capacity.unrunnable[0].work_type}"]
+            step = _LaunchStep(state, policy, offers, capacity, rented, starting, rentals)
+            step.add_for_pending_items()
+            step.add_for_selfplay()
+            chosen = step.chosen
+            reasons += step.reasons
+    # Several demands can reach the same limit.
+    return tuple(chosen), "; ".join(dict.fromkeys([*reasons, *capacity.selfplay.limits]))
+
+
+def _launch_obstacle(
+    state: State, policy: Autoscaling, offers: Sequence[MachineOffer], capacity: Capacity, rented: Mapping[str, Rented]
+) -> str:
+    """Return the reason why no machine of any type can be launched now, or an empty string."""
+    if any(state.now_ms - rental.since_ms < policy.up_pause_ms for rental in rented.values()):
+        return f"the last launch was less than {policy.up_pause_ms // 1000} s ago"
+    if capacity.node_count >= policy.max_nodes:
+        return f"the node limit is reached (max_nodes is {policy.max_nodes})"
+    if not offers:
+        return "no machine type is available"
+    if policy.types and not any(offer.type in policy.types for offer in offers):
+        return f"no machine type listed in `types` is available, only {', '.join(offer.type for offer in offers)}"
+    return ""
+
+
+class _LaunchStep:
+    """Collects the machines of one launch step, within the budgets and the limits of each machine type."""
+
+    def __init__(
+        self,
+        state: State,
+        policy: Autoscaling,
+        offers: Sequence[MachineOffer],
+        capacity: Capacity,
+        rented: Mapping[str, Rented],
+        starting: Mapping[str, Rented],
+        rentals: Rentals,
+    ) -> None:
+        self._state, self._policy, self._capacity = state, policy, capacity
+        self._max_machines = min(policy.up_at_once, policy.max_nodes - capacity.node_count)
+        self._budget = BudgetChecker(state, policy, rented, rentals)
+        self._suspended = suspended_machine_types(rentals)
+        self._offers = [offer for offer in offers if not policy.types or offer.type in policy.types]
+        self._trials = {offer.type: trial_launches_left(rentals, offer.type, starting.values()) for offer in offers}
+        self._existing = Counter(rental.type for rental in rented.values())
+        # A pilot that was submitted after the last poll has no record yet.
+        self._queued = Counter(
+            rental.type
+            for name, rental in starting.items()
+            if name not in rentals.machines or rentals.machines[name].is_queued
+        )
+        self.chosen: list[MachineOffer] = []
+        self.reasons: list[str] = []
+        if self._suspended:
+            types = ", ".join(self._suspended)
+            self.reasons.append(f"launches of {types} are suspended because the last machines never joined")
+
+    def add_for_pending_items(self) -> None:
+        """Add the cheapest machines that can run the pending items."""
+        count = min(max(self._capacity.shortfall, 1), self._max_machines)
+        for demand in self._capacity.unmet_demands:
+            offers = self._suitable_offers(demand.work_type, demand.needs)
+            for _ in range(-(-demand.items // self._policy.pending_per_node)):
+                if len(self.chosen) == count:
+                    return
+                offer = next(self._within_type_limits(offers), None)
+                if offer is None or not self._add(offer):
+                    break
+
+    def add_for_selfplay(self) -> None:
+        """Add the machines with the lowest price per self-play job, up to the rate that the budgets can sustain."""
+        selfplay = self._capacity.selfplay
+        # Kinds of self-play take turns, across steps too, so that the first kind does not use the whole budget.
+        while selfplay.jobs and len(self.chosen) < self._max_machines:
+            kinds = list(selfplay.jobs)
+            first = self._capacity.node_count % len(kinds)
+            if not any(self._add_selfplay_machine(needs) for needs in [*kinds[first:], *kinds[:first]]):
+                return
+
+    def _add_selfplay_machine(self, needs: Needs) -> bool:
+        """Add one machine for self-play with these needs, and return whether that was possible."""
+        rate, budget_name = sustainable_rate(self._policy)
+        offers = self._suitable_offers("selfplay", needs)
+        jobs = {offer.type: self._capacity.selfplay.capacity(offer.idle_node(), needs) for offer in offers}
+        offers = sorted(
+            (offer for offer in offers if jobs[offer.type]), key=lambda offer: offer.cents / jobs[offer.type]
+        )
+        for offer in self._within_type_limits(offers):
+            if not offer.cents or self._budget.hour + offer.cents <= rate:
+                if not self._add(offer):
+                    return False
+                self.reasons.append("fill_budget is set and self-play can use more nodes")
+                return True
+            self.reasons.append(
+                f"the budget is filled: {budget_name} sustains {rate} cents per hour, "
+                f"of which {self._budget.hour} are committed"
+            )
+        return False
+
+    def _suitable_offers(self, work_type: str, needs: Needs) -> list[MachineOffer]:
+        """Return the types that can run an item, cheapest first."""
+        offers = [
+            offer
+            for offer in self._offers
+            if offer.type not in self._suspended and can_run(self._state, offer.idle_node(), work_type, needs)
+        ]
+        if not offers:
+            other = "other " if self._suspended else ""
+            self.reasons.append(f"the provider has no {other}machine type that runs {work_type}")
+        if any(not offer.facts.gpus for offer in offers):
+            # Pilots are often free, so the price does not keep CPU work from occupying a shared cluster's GPUs.
+            offers = [offer for offer in offers if not (offer.is_pilot and offer.facts.gpus)]
+        return sorted(offers, key=lambda offer: (offer.cents, len(offer.facts.gpus), offer.type))
+
+    def _within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
+        """Yield the types of which the provider allows another machine, and record why the others are skipped."""
+        for offer in offers:
+            if offer.is_pilot and self._state.cluster.feature_level < PILOTS_LEVEL:
+                self.reasons.append(f"{offer.type} pilots require feature level {PILOTS_LEVEL}")
+            elif 0 < offer.max_running <= self._existing[offer.type]:
+                self.reasons.append(f"{offer.type} is at its limit (max_running is {offer.max_running})")
+            elif 0 < offer.max_queued <= self._queued[offer.type]:
+                self.reasons.append(f"the queue of {offer.type} is full (max_queued is {offer.max_queued})")
+            else:
+                yield offer
+
+    def _add(self, offer: MachineOffer) -> bool:
+        """Add a machine unless its type is still untested or a budget is exhausted. Return whether it was added."""
+        if (trials := self._trials[offer.type]) == 0:
+            self.reasons.append(f"no more {offer.type} machines are launched until one has joined the cluster")
+            return False
+        if offer.cents and (limit := self._budget.limit(offer.cents)):
+            self.reasons.append(f"the budget does not cover {offer.type} at {offer.cents} cents per hour: {limit}")
+            return False
+        self.chosen.append(offer)
+        self._capacity.expect(offer)
+        self._budget.hour += offer.cents
+        self._existing[offer.type] += 1
+        self._queued[offer.type] += 1
+        if trials is not None:
+            self._trials[offer.type] = trials - 1
+        return True

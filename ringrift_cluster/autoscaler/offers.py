@@ -1,0 +1,47 @@
+"""The machine types that a provider offers, and the nodes that they are expected to become."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.types import Gpu, PeerFacts
+
+#: Feature level from which pilots can be launched, because they run as ephemeral nodes.
+PILOTS_LEVEL = 4
+
+
+class MachineOffer(Struct, frozen=True):
+    """A machine type that the provider offers."""
+
+    type: str
+    #: Hourly price, rounded up.
+    cents: int
+    facts: PeerFacts
+    #: Maximum number of pilots that may wait in the batch scheduler's queue; 0 if the machines are not pilots.
+    max_queued: int = 0
+    #: Maximum number of machines of this type, including those that have yet to start; 0 means no limit.
+    max_running: int = 0
+
+    @property
+    def is_pilot(self) -> bool:
+        return self.max_queued > 0
+
+    def idle_node(self) -> Peer:
+        """Return a hypothetical idle node on a machine of this type."""
+        return Peer("", 0, "", "follower", "", self.facts, PeerStatus.ALIVE, 0, 0)
+
+
+def build_peer_facts(
+    cpu_slots: int, ram_gb: float, gpus: int = 0, gpu_memory_gb: float = 0.0, labels: Sequence[str] = ()
+) -> PeerFacts:
+    """Return the resources that a node would report on a machine with this hardware."""
+    return PeerFacts(
+        cpu_slots=cpu_slots,
+        ram_bytes=int(ram_gb * 2**30),
+        disk_free_bytes=2**50,
+        gpus=tuple(Gpu(uuid=f"gpu{n}", memory_bytes=int(gpu_memory_gb * 2**30)) for n in range(gpus)),
+        labels=tuple(labels),
+    )

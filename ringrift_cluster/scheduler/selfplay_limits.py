@@ -1,0 +1,41 @@
+"""Determines how much self-play a config can use. The self-play controller and the autoscaler share these limits."""
+
+from __future__ import annotations
+
+import math
+
+from statemachine.alarms.failing import failing_selfplay
+from statemachine.evaluation.elo import target_reached_reason
+from statemachine.settings.game_configs import Selfplay
+from statemachine.state import State
+from statemachine.work.window import select_training_window, totals_with_shared_games
+
+
+def mean_games_per_job(state: State) -> dict[str, float]:
+    """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
+    games: dict[str, list[int]] = {}
+    for names in state.index.live_jobs.values():
+        for job in map(state.jobs.__getitem__, names):
+            if job.games:
+                games.setdefault(job.config, []).append(job.games)
+    return {key: sum(counts) / len(counts) for key, counts in games.items()}
+
+
+def selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
+    """Return the maximum number of unfinished self-play items before training must consume the games already played.
+
+    The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating.
+    """
+    failing = failing_selfplay(state, key)
+    if failing is not None:
+        return int(state.now_ms >= failing.retry_at_ms)
+    if target_reached_reason(state, key):
+        return 0
+    if not selfplay.ahead_games:
+        return math.inf
+    totals = totals_with_shared_games(state, key)
+    unused = totals.untrained_game_count if totals else 0
+    if not select_training_window(state, key, 1, there=True):
+        # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
+        unused = 0
+    return max(math.ceil((selfplay.ahead_games - unused) / games_per_job), 0)
