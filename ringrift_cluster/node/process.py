@@ -25,6 +25,7 @@ from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.disk_wait import wait_for_disk
 from ringrift_cluster.node.file_permissions import make_private
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
+from ringrift_cluster.node.network_file_systems import check_data_dir_mount
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.role import NodeRole, archive_raft_directory, role_at_start
 from ringrift_cluster.raft import recovery
@@ -40,6 +41,7 @@ def serve(config: NodeConfig) -> int:
     log_format.configure(config.node_id, config.log_level)
     interpreter_tuning.tune()
     try:
+        check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
         outcome = _run_with_address(config)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
