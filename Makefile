@@ -159,6 +159,9 @@ chaos: $(STAMP) ## run 500 jobs while killing nodes, their disks, shims and jobs
 sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes
 	$(BIN)/python -m pytest -q -s --long sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
 
+slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
+	tests/slurm/isolate.sh $(BIN)/python -m pytest -q --long slurm tests/slurm $(ARGS)
+
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 

@@ -80,6 +80,7 @@ nav:
       - operations/gpus.md
       - operations/ssh-hosts.md
       - operations/autoscaling.md
+      - operations/slurm.md
       - operations/storage.md
       - operations/retention.md
       - operations/security.md
