@@ -34,6 +34,7 @@ from statemachine.commands.artifacts import (
 )
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
+from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -95,6 +96,7 @@ from statemachine.nodes import peers
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State, Txn
 from statemachine.types import VoterInfo
+from statemachine.work import gang_placement
 from statemachine.work import queue as work_queue
 
 Handler = Callable[[Txn, Any], Any]
@@ -113,6 +115,8 @@ HANDLERS: dict[type[Struct], Handler] = {
     AddWork3: work_queue.add_with_window,
     ClaimWork: work_queue.claim_work_items,
     PlaceWork: work_queue.assign_item_to_node,
+    PlaceGang: gang_placement.place_gang,
+    ReportMemberReady: job_lifecycle.record_member_ready,
     CancelWork: work_queue.cancel_work_item,
     RetryWork: work_queue.retry_work_item,
     ReportJob: job_lifecycle.record_job_status,

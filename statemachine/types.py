@@ -169,6 +169,10 @@ class MachineLoad(Value, frozen=True):
     ram_free_bytes: Natural
 
 
+#: Maximum number of nodes of one work item.
+MAX_GANG_NODES = 64
+
+
 class Needs(Value, frozen=True):
     """The resources that a job requires on a node while it runs."""
 
@@ -186,6 +190,8 @@ class Needs(Value, frozen=True):
     labels: Annotated[tuple[Short, ...], Meta(max_length=8)] = ()
     #: The nodes that may run the job. If empty, any node may run it.
     peers: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
+    #: Number of nodes that run the job together, as a gang. The other requirements apply to each node.
+    nodes: Annotated[int, Meta(ge=1, le=MAX_GANG_NODES), SinceLevel(4)] = 1
 
 
 class Input(Value, frozen=True):

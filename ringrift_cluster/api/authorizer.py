@@ -34,6 +34,7 @@ from statemachine.commands.artifacts import (
     ReleaseHolder,
 )
 from statemachine.commands.cluster import RecordAct
+from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -339,6 +340,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
             ReleaseJob,
             SaveCheckpoint,
             ReportCheckpointProblem,
+            ReportMemberReady,
             RestartJob,
             AddHolder,
             DropHolder,

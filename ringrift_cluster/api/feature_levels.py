@@ -21,7 +21,7 @@ from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, Start
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.tokens import CreateEphemeralJoinToken, RevokeJoinToken
-from statemachine.commands.work import AddWork2
+from statemachine.commands.work import AddWork, AddWork2
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 
@@ -54,6 +54,8 @@ def required_level(command: Command) -> int:
 
 
 def describe_feature(effect: Effect) -> str:
+    if isinstance(effect, AddWork) and effect.asks_for_gang:
+        return "running a work item on several nodes"
     if isinstance(effect, AddWork2):
         first = effect.takes[0]
         return f"using the output of work item {first.work!r} as the input {first.name!r}"

@@ -35,6 +35,7 @@ from statemachine.commands import (
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.peers import JoinPeer
+from statemachine.commands.work import AddWork
 from statemachine.entries import ENTRY_FORMAT, MAX_ENTRY_BYTES, Entry, encode_entry
 from statemachine.errors import Result
 from statemachine.replica import Busy, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, TooLarge
@@ -428,7 +429,8 @@ def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
     """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
         command_type = type(command)
-        if command_type not in _ALWAYS_CHECKED_TYPES and command_type not in FEATURE_LEVELS:
+        is_gang = isinstance(command, AddWork) and command.asks_for_gang
+        if command_type not in _ALWAYS_CHECKED_TYPES and command_type not in FEATURE_LEVELS and not is_gang:
             continue
         required_level = required_feature_level(command)
         if required_level > level:

@@ -26,6 +26,7 @@ from statemachine.commands import tokens as tokens
 from statemachine.commands.artifacts import AddGames, AddModel, RemoveArtifacts
 from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
@@ -87,6 +88,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     AddGames: 3,
     **dict.fromkeys((StartPlan2, StartSearch2, ConfirmSearch), 4),
     ReportCheckpointProblem: 4,
+    **dict.fromkeys((PlaceGang, ReportMemberReady), 4),
     **dict.fromkeys((JoinEphemeralPeer, CreateEphemeralJoinToken, RevokeJoinToken), 4),
     AddModel: 4,
     **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
@@ -105,7 +107,10 @@ def unwrap_command(command: Command) -> Effect:
 
 def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
-    return FEATURE_LEVELS.get(type(unwrap_command(command)), 1)
+    effect = unwrap_command(command)
+    if isinstance(effect, AddWork) and effect.asks_for_gang:
+        return FEATURE_LEVELS[PlaceGang]
+    return FEATURE_LEVELS.get(type(effect), 1)
 
 
 def command_wire_name(command: Command) -> str:

@@ -34,6 +34,11 @@ class AddWork(Base, frozen=True, tag="work.add"):
     at_ms: Natural = 0
 
     @property
+    def asks_for_gang(self) -> bool:
+        """Whether the item sets `needs.nodes`, which releases below feature level 4 cannot decode."""
+        return self.needs is not None and self.needs.nodes > 1
+
+    @property
     def model(self) -> str:
         """The digest of the model that the item plays with or trains from, or an empty string."""
         return next((i.digest for i in self.inputs if i.name in ("model", "init")), "")

@@ -34,6 +34,7 @@ from statemachine.schema.branches import Branch, BranchStatus, TakenOver
 from statemachine.schema.figures import Spent, Totals
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
+from statemachine.schema.work import LIVE_WORK
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
 from statemachine.state import Txn
@@ -107,12 +108,15 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
         branch_settings.branch_settings(spec.parent, config, spec.changes)
+        # An older release refuses a field of a later feature level, so this release must refuse it too.
+        changed_config = branch_settings.apply_changes(config, spec.changes)
+        settings_codec.decode(f"config/{spec.parent}", changed_config, txn.cluster.feature_level)
     except ValueError as error:
         if isinstance(error.__cause__, RecursionError) and txn.cluster.feature_level < NESTING_LEVEL:
             # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.
             raise error.__cause__ from None
         raise Refused(Code.INVALID, f"branch {spec.branch!r}: {error}") from None
-    return branch_settings.apply_changes(config, spec.changes)
+    return changed_config
 
 
 def end_branch(txn: Txn, cmd: EndBranch) -> str:
@@ -137,8 +141,10 @@ def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
     index, key = txn.state.index, branch.branch
     pending = (name for configs in index.classes.values() if key in configs for _, _, name in configs[key].queue)
     jobs = (txn.jobs.require(name) for names in index.live_jobs.values() for name in names)
+    # The members of a gang may still be exiting after their item has completed.
+    running = (job.work for job in jobs if job.config == key and txn.work.require(job.work).status in LIVE_WORK)
     # Sort for determinism: the indexes have the same entries on every replica, but not in the same order.
-    for name in sorted({*pending, *(job.work for job in jobs if job.config == key)}):
+    for name in sorted({*pending, *running}):
         work_queue.cancel_work_item(
             txn,
             CancelWork(

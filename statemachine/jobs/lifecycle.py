@@ -3,9 +3,9 @@
     pending -> starting -> running -> succeeded | failed | stopped      reported by the agent, with the job's fence
     any live state -> lost                                              when the lease expires on the cluster clock
 
-A work item has at most one live job. While that job is live, the item is claimed, running or cancelled. Every report
-includes the job ID and fence, and repeating a report returns the same response. A report with a stale fence is refused,
-so results from a lost node are never counted.
+A work item has at most one live job, or one gang of jobs (see `gangs`). While that job is live, the item is claimed,
+running or cancelled. Every report includes the job ID and fence, and repeating a report returns the same response. A
+report with a stale fence is refused, so results from a lost node are never counted.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from statemachine import stored_texts
 from statemachine.accounting import speeds, spending, usage
 from statemachine.accounting.usage import config_totals
 from statemachine.artifacts import registry as artifact_registry
+from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
@@ -33,7 +34,7 @@ from statemachine.evaluation import gauntlets, matches, plans
 from statemachine.experiments import searches
 from statemachine.indexes import deadlines
 from statemachine.indexes.matches import AUDIT, AUDIT_OF
-from statemachine.jobs import hung_jobs, quarantine, retries
+from statemachine.jobs import gangs, hung_jobs, quarantine, retries
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.matches import Match
@@ -96,8 +97,16 @@ def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     return job.desired
 
 
+def record_member_ready(txn: Txn, cmd: ReportMemberReady) -> str:
+    """Record that a gang member waits at the start barrier. Return the job's desired state."""
+    gangs.record_ready(txn, require_current_fence(txn, cmd.job, cmd.fence), cmd)
+    return txn.jobs.require(cmd.job).desired
+
+
 def _mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
+    if row.gang:
+        gangs.require_open_barrier(row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
     work = txn.work.require(row.work)
@@ -112,6 +121,8 @@ def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
     job = txn.jobs.get(update.job)
     if job is None or job.fence != update.fence or job.actual not in LIVE_JOB or job.peer != peer:
         return False
+    if job.gang and job.gang.rank:
+        return True  # Every member may print the same progress, which must be counted once.
     counts = {k: max(job.counts.get(k, 0), update.counts.get(k, 0)) for k in sorted({*job.counts, *update.counts})}
     if counts != job.counts or (update.total and update.total != job.total):
         now = txn.now_ms
@@ -149,6 +160,8 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"cannot restart the program of job {job.job!r}: the job is {job.actual}"
         )
+    if job.gang:
+        raise Refused(Code.INVALID, f"job {job.job!r} belongs to a gang and cannot restart alone; report its failure")
     if job.desired is _STOP or cmd.count <= job.times_restarted:
         return job.desired
     if job.actual is not _RUNNING:
@@ -168,6 +181,8 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     job = require_current_fence(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(Code.ILLEGAL_TRANSITION, f"cannot save a checkpoint: job {job.job!r} is already {job.actual}")
+    if job.rank:
+        raise Refused(Code.INVALID, f"job {job.job!r} has rank {job.rank}, but only rank 0 saves checkpoints")
     work = txn.work.require(job.work)
     latest_checkpoint = checkpoints.latest_checkpoint(txn.state, work)
     if work.status not in LIVE_WORK or (latest_checkpoint is not None and latest_checkpoint.digest == cmd.digest):
@@ -217,6 +232,12 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         published = work.job == job.job and work.status is _COMPLETED
         return {"published": published, "repeat": True}
     check_transition(job, new_state)
+    if job.gang:
+        gangs.check_completion(job, cmd)
+        if job.rank:
+            gangs.complete_other_rank(txn, job, cmd)
+            return {"published": False}
+        gangs.stop_after_result(txn, job)
     checkpoints.delete_item_checkpoints(txn, work)
     now = txn.now_ms
     finished_job = txn.jobs.change(
@@ -359,6 +380,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     if job.actual is new_state:
         return txn.work.require(job.work).status
     check_transition(job, new_state)
+    if job.gang:
+        gangs.record_failure(txn, job, error_class, error, cmd.exit_code)
     txn.jobs.change(
         job.job,
         actual=new_state,
@@ -369,10 +392,18 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         error=error,
     )
     if new_state is _FAILED:
-        if error_class != "lost" and not quarantine.is_widespread_failure(txn, job, error_class):
+        # A gang counts a failure against only one node, when its last member has ended.
+        if error_class != "lost" and not job.gang and not quarantine.is_widespread_failure(txn, job, error_class):
             quarantine.count_failure(txn, job.peer)
         txn.emit("JobFailed", job.job, peer=job.peer, error_class=error_class, error=error[:200], **txn.subject(job))
-    return retries.requeue_or_fail_item(txn, job, error_class, error)
+    return _finish_without_result(txn, job, error_class, error)
+
+
+def _finish_without_result(txn: Txn, job: Job, error_class: str, reason: str) -> str:
+    """Requeue or fail the item of a job that has just ended, unless members of its gang remain. Return its status."""
+    if job.gang:
+        return gangs.finish_member(txn, job, error_class)
+    return retries.requeue_or_fail_item(txn, job, error_class, reason)
 
 
 def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
@@ -399,9 +430,11 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
             f"cannot release job {job.job!r} while it is running; stop it and report its outcome",
         )
     check_transition(job, _STOPPED)
+    if job.gang:
+        gangs.record_failure(txn, job, "released", cmd.reason)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.subject(job))
-    return retries.requeue_or_fail_item(txn, job, "released", cmd.reason)
+    return _finish_without_result(txn, job, "released", cmd.reason)
 
 
 def stop_job(txn: Txn, cmd: StopJob) -> bool:
@@ -415,14 +448,18 @@ def request_stop(txn: Txn, job: Job, reason: str, error_class: str = "") -> bool
         return False
     txn.jobs.change(job.job, desired=_STOP, reason=reason, stop_class=error_class)
     txn.emit("JobStopping", job.job, peer=job.peer, reason=reason, **txn.subject(job))
+    if job.gang:
+        gangs.stop_gang(txn, job, error_class or "stopped", reason, gangs.INTERRUPTED)
     return True
 
 
 def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     """Mark a job as lost and invalidate its fence. The job does not count against `max_attempts`."""
+    if job.gang:
+        gangs.record_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.subject(job))
-    retries.requeue_or_fail_item(txn, job, "lost", reason)
+    _finish_without_result(txn, job, "lost", reason)
 
 
 def handle_job_deadline(txn: Txn, job: Job) -> None:
@@ -435,11 +472,19 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             job,
             stored_texts.JOB_TIMED_OUT.render(txn, elapsed_ms=now - job.started_at_ms, timeout_ms=job.timeout_ms),
         )
+    elif job.gang and job.desired is not _STOP:
+        late_member = gangs.late_member(txn, job)
+        gangs.stop_gang(txn, late_member, "released", _late_start_reason(txn, late_member), gangs.PROGRAM_ERROR)
     else:
-        reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=now - job.granted_at_ms)
-        if txn.cluster.feature_level >= stored_texts.LEVEL and (build := describe_build(txn.state, job)):
-            reason += f": {build}; the build continues, and the item is queued again"
+        reason = _late_start_reason(txn, job)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
         if txn.cluster.feature_level < deadlines.STOP_BEFORE_REQUEUE_LEVEL or not request_stop(txn, job, reason):
             mark_lost(txn, job, reason)
+
+
+def _late_start_reason(txn: Txn, job: Job) -> str:
+    reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=txn.now_ms - job.granted_at_ms)
+    if txn.cluster.feature_level >= stored_texts.LEVEL and (build := describe_build(txn.state, job)):
+        reason += f": {build}; the build continues, and the item is queued again"
+    return reason

@@ -18,6 +18,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
 from statemachine.state import Txn
+from statemachine.work.gang_members import responsible_job
 
 #: From this feature level on, failures of every error class are compared across nodes, and at most half of the nodes in
 #: a hardware class are quarantined.
@@ -75,7 +76,8 @@ def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
 def _nodes_where_failed(txn: Txn, item: Work) -> set[str]:
     """Return the nodes on which an item failed since its last manual retry, even if no attempt was counted."""
     first = max(item.grants_before, item.grants - MAX_JOBS_PER_ITEM) + 1
-    jobs = (txn.jobs.require(f"{item.work}.{number}") for number in range(first, item.grants + 1))
+    first_jobs = (txn.jobs.require(f"{item.work}.{number}") for number in range(first, item.grants + 1))
+    jobs = (responsible_job(txn.jobs.rows, job) for job in first_jobs)
     return {job.peer for job in jobs if job.actual is Actual.FAILED and job.error_class != "lost"}
 
 

@@ -10,6 +10,7 @@ from statemachine.accounting import spending, usage
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
+from statemachine.work.gang_members import responsible_job
 from statemachine.work.queue import cancel_dependents
 
 #: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
@@ -26,17 +27,23 @@ FREE_REQUEUES = 3
 FREE_KILLS_LEVEL, FREE_KILLS = 3, 3
 #: Exit codes for SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, which are sent from outside rather than caused by a
 #: crash.
-_SIGNAL_EXIT_CODES = frozenset({129, 130, 131, 137, 143})
+SIGNAL_EXIT_CODES = frozenset({129, 130, 131, 137, 143})
 
 
 def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> str:
-    """Requeue a job's work item, or fail the item permanently. Return the item's new status."""
+    """Charge a job that ended without a result, and requeue or fail its work item. Return the item's new status."""
     if error_class != "lost":
         usage.record_job_usage(txn, job)
         spending.record_job_spending(txn, job)
     work = txn.work.require(job.work)
     if work.status not in LIVE_WORK:
         return work.status
+    return decide_retry(txn, job, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
+
+
+def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_requested: bool) -> str:
+    """Requeue a live item whose attempt failed because of `job`, or fail it permanently. Return its new status."""
+    work = txn.work.require(job.work)
     blameless = error_class in BLAMELESS or error_class == "released"
     spared = not blameless and _is_free_retry(txn, work)
     # Blameless failures and spared kills refund the attempt. A job may also fail before it was reported as running.
@@ -62,7 +69,7 @@ def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> s
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0
-    if backoff_step := _backoff_step(txn, job, work, error_class, len(failed_on)):
+    if backoff_step := _backoff_step(txn, work, error_class, len(failed_on), was_stop_requested):
         delay = min(timing.backoff_ms * 2 ** (backoff_step - 1), timing.backoff_cap_ms)
         delay += _jitter(job.job, delay * timing.backoff_jitter_percent // 100)
     txn.work.change(work.work, status=WorkStatus.PENDING, ready_at_ms=txn.now_ms + delay)
@@ -74,19 +81,25 @@ def _is_free_retry(txn: Txn, work: Work) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if txn.cluster.feature_level < FREE_KILLS_LEVEL:
         return False
-    jobs = [txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1)]
+    jobs = _jobs_since_manual_retry(txn, work)
     return _was_killed_externally(jobs[-1]) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
+
+
+def _jobs_since_manual_retry(txn: Txn, work: Work) -> list[Job]:
+    """Return one job for each assignment of an item, oldest first. For a gang, it is the member that failed."""
+    jobs = (txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1))
+    return [responsible_job(txn.jobs.rows, job) for job in jobs]
 
 
 def _was_killed_externally(job: Job) -> bool:
     """Return whether an external signal killed a job. Kills by the cluster have other classes, such as `timeout`."""
-    return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in _SIGNAL_EXIT_CODES
+    return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in SIGNAL_EXIT_CODES
 
 
-def _backoff_step(txn: Txn, job: Job, work: Work, error_class: str, failures: int) -> int:
+def _backoff_step(txn: Txn, work: Work, error_class: str, failures: int, was_stop_requested: bool) -> int:
     """Return the backoff step before the next attempt. Step 0 means no delay, and each step after 1 doubles it."""
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
-    unrequested_exit = job.desired is not Desired.STOP and error_class in ("infrastructure", "preempted", "stopped")
+    unrequested_exit = not was_stop_requested and error_class in ("infrastructure", "preempted", "stopped")
     if unrequested_exit and txn.cluster.feature_level >= BLAMELESS_BACKOFF_LEVEL:
         step = max(step, work.grants - work.grants_before - failures - FREE_REQUEUES)
     return min(step, 20)
@@ -100,8 +113,7 @@ def _jitter(job: str, max_ms: int) -> int:
 def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
     """Format a work item's last error on each of the given nodes."""
     errors: dict[str, str] = {}
-    for number in range(work.grants_before + 1, work.grants + 1):
-        job = txn.jobs.require(f"{work.work}.{number}")
+    for job in _jobs_since_manual_retry(txn, work):
         if job.actual is Actual.FAILED and job.error_class not in BLAMELESS and job.peer in failed_on:
             errors[job.peer] = f"{job.peer} ({job.error_class}): {job.error[:200]}"
     return "; ".join(errors[peer] for peer in sorted(errors))

@@ -16,7 +16,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation, Model, Source, Window
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
-from statemachine.work import chains, project_versions
+from statemachine.work import chains, gang_members, project_versions
 
 LEVEL = 3
 #: Maximum number of source models, and of code versions, listed for a training window.
@@ -66,7 +66,8 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
     steps, games = _trace_inputs(state, work)
     steps += chains.with_later_stages(state, work)[1:]
     states = [i.digest for i in work.spec.inputs if (row := state.artifacts.get(i.digest)) and _is_state(state, row)]
-    jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
+    first_jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
+    jobs = (member for first in filter(None, first_jobs) for member in gang_members.members(state.jobs, first))
     return Derivation(
         digest=digest,
         template=work.spec.template,
@@ -75,7 +76,7 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
         commit=project_versions.git_revision(state, version),
         node=job.peer,
         device=speeds.job_device(state, job.peer, job.gpus, job.claim),
-        cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs if step_job is not None),
+        cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs),
         window=_summarize_window(state, games) if games else None,
         state=states[0] if states else UNSET,
     )

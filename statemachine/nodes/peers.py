@@ -29,10 +29,10 @@ from statemachine.commands.peers import (
 )
 from statemachine.errors import Code, Refused
 from statemachine.indexes.deadlines import lease_end_ms
+from statemachine.jobs import gangs, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
-from statemachine.jobs import quarantine
 from statemachine.schema.artifacts import STORE
-from statemachine.schema.peers import SSH, Peer, PeerStatus
+from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
 from statemachine.state import Txn
 from statemachine.types import GpuDrain
 
@@ -136,6 +136,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.emit("PeerRecovered", beat.peer, was=node.status)
             quarantine.count_reconnection(txn, node)
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
+        if beat.facts is not None and beat.facts.not_ready.startswith(PREEMPTED):
+            gangs.stop_gangs_on_node(txn, beat.peer, "preempted", beat.facts.not_ready)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
@@ -274,6 +276,7 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     if node.status is PeerStatus.ALIVE:
         txn.peers.change(node.peer, status=PeerStatus.SUSPECT)
         txn.emit("PeerSuspected", node.peer, silent_ms=str(now - node.heard_at_ms))
+        gangs.stop_gangs_on_node(txn, node.peer, "lost", "the node stopped sending heartbeats")
     elif node.status is PeerStatus.SUSPECT:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))

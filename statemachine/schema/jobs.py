@@ -49,6 +49,31 @@ class Restarts(Struct, frozen=True, gc=False):
     error: str
 
 
+class MemberFailure(Struct, frozen=True, gc=False):
+    """The failure with which a member ended its gang. Of several, the one with the highest precedence counts."""
+
+    precedence: int
+    error_class: str
+    reason: str
+
+
+class Membership(Struct, frozen=True, gc=False):
+    """A job's place in a gang, which runs one work item on `needs.nodes` nodes at the same time."""
+
+    #: The job ID of rank 0, which reports the gang's result.
+    first_job: str
+    rank: int
+    #: Whether this member has reached the start barrier, and the digest of the checkpoint that it restored.
+    ready: bool = False
+    checkpoint: str = ""
+    #: Whether all members have reached the start barrier.
+    may_start: bool = False
+    #: The rendezvous address and port of rank 0. The other ranks have them once `may_start` is true.
+    address: str = ""
+    port: int = 0
+    failure: MemberFailure | None = None
+
+
 class Job(Struct, frozen=True, gc=False):
     """One execution of a work item on one node, protected by a fencing token."""
 
@@ -94,6 +119,13 @@ class Job(Struct, frozen=True, gc=False):
     sharers: Annotated[int | UnsetType, SinceLevel(2)] = UNSET
     #: The digest of the job's code version. Unset if the job runs the node's own files.
     version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET
+    #: Set if the job is a member of a gang.
+    gang: Annotated[Membership | UnsetType, SinceLevel(4)] = UNSET
+
+    @property
+    def rank(self) -> int:
+        """The job's rank in its gang, or 0 if it has no gang. Only rank 0 reports results and checkpoints."""
+        return self.gang.rank if self.gang else 0
 
     @property
     def times_restarted(self) -> int:

@@ -81,6 +81,8 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     checkpoint_ms: Annotated[Natural, SinceLevel(4)] = 300_000
     #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
     gpu_idle_ms: Annotated[Natural, SinceLevel(4)] = 900_000
+    #: Upper limit of the lease of a job that runs on several nodes. It is raised to three times `heartbeat_ms`.
+    gang_lease_ms: Annotated[Span, SinceLevel(4)] = 120_000
 
     def lease_duration_ms(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)

@@ -73,7 +73,8 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     input with that name, or one of job, work, config, board, players, fence, seed, gpus, job_dir, out, tree, home, tmp,
     checkpoint and python. `{inputs:PREFIX}` is a file that lists the paths of the inputs whose names start with PREFIX,
     one per line. An argument that contains `{each:PREFIX}` is repeated for each such input, and omitted if there are
-    none. `{NAME:.EXT}` is the path of an input with that file extension.
+    none. `{NAME:.EXT}` is the path of an input with that file extension. For launchers such as torchrun, nodes, rank,
+    gpu_count, nproc, master_addr and master_port are also available.
     """
 
     #: The program and its arguments, with placeholders. They are not interpreted by a shell.

@@ -142,11 +142,11 @@ def placement_obstacle(
 
 
 def allows_worker(needs: Needs, worker: str, peer: Peer | None) -> bool:
-    """Return whether an external worker satisfies a work item's node and label constraints.
+    """Return whether an external worker satisfies a work item's node and label constraints. It never joins a gang.
 
     `peer` is the node with the same name as the worker, or None. The worker checks all other requirements itself.
     """
-    if needs.peers and worker not in needs.peers:
+    if needs.nodes > 1 or (needs.peers and worker not in needs.peers):
         return False
     return not needs.labels or (peer is not None and set(needs.labels).issubset(peer.facts.labels))
 

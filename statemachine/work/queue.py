@@ -23,8 +23,8 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import DEPENDENTS_LEVEL, State, Txn
-from statemachine.types import Input, Take, is_valid_id
-from statemachine.work import chains, checkpoints, project_versions
+from statemachine.types import Input, Needs, Take, is_valid_id
+from statemachine.work import chains, checkpoints, gang_members, project_versions
 from statemachine.work import window as work_window
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
 from statemachine.work.window import all_item_inputs
@@ -79,6 +79,11 @@ def add(
     if cmd.template and state.template(cmd.template) is None:
         raise Refused(
             Code.INVALID, f"setting template/{cmd.template} does not exist; add it or specify another template"
+        )
+    if cmd.asks_for_gang and not cmd.template:
+        raise Refused(
+            Code.INVALID,
+            f"work item {cmd.work!r} needs several nodes, which an external worker cannot provide; specify a template",
         )
     if cmd.work in cmd.depends_on:
         raise Refused(Code.INVALID, f"work item {cmd.work!r} cannot depend on itself")
@@ -315,6 +320,16 @@ def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
 def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
     """Assign a pending work item to a node's agent, if the placement is still valid."""
     item = txn.work.require(cmd.work)
+    if (node_count := check_placement(txn, item, cmd).nodes) > 1:
+        raise Refused(Code.INVALID, f"work item {cmd.work!r} needs {node_count} nodes, but was given only {cmd.peer!r}")
+    job = create_fenced_job(
+        txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason
+    )
+    return {"job": job.job, "fence": job.fence}
+
+
+def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
+    """Refuse a placement unless the item can start on that node and those GPUs now. Return the item's requirements."""
     check_transition(item, WorkStatus.CLAIMED)
     if txn.cluster.paused:
         raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
@@ -353,10 +368,7 @@ def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
             f"expected {gpu_count} of the GPUs that "
             f"are free on {cmd.peer!r}, which are {free}",
         )
-    job = create_fenced_job(
-        txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason
-    )
-    return {"job": job.job, "fence": job.fence}
+    return needs
 
 
 def create_fenced_job(
@@ -377,6 +389,10 @@ def create_fenced_job(
         version = (
             project_versions.version_for_new_job(txn.state, template, spec.config) if template is not None else UNSET
         )
+    needs, lease_ms = txn.state.resource_needs(spec), timing.lease_duration_ms(spec.work_type)
+    if needs.nodes > 1:
+        # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.
+        lease_ms = min(lease_ms, max(timing.gang_lease_ms, 3 * timing.heartbeat_ms))
     job = Job(
         job=name,
         work=spec.work,
@@ -388,9 +404,9 @@ def create_fenced_job(
         desired=_RUN,
         actual=_GRANTED,
         granted_at_ms=now,
-        lease_ms=timing.lease_duration_ms(spec.work_type),
+        lease_ms=lease_ms,
         renewed_at_ms=now,
-        needs=txn.state.resource_needs(spec),
+        needs=needs,
         timeout_ms=spec.timeout_ms or timing.timeout(spec.work_type),
         claim=claim,
         gpus=gpus,
@@ -414,10 +430,17 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     check_transition(item, WorkStatus.CANCELLED)
     reason = cmd.reason or "cancelled"
     if live:
-        job = txn.jobs.require(item.job)
-        txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
+        for job in _live_jobs(txn, item):
+            txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
     cancel_dependents(txn, _mark_cancelled(txn, item, reason))
     return WorkStatus.CANCELLED
+
+
+def _live_jobs(txn: Txn, item: Work) -> list[Job]:
+    """Return an item's live job, or the live members of its gang."""
+    job = txn.jobs.get(item.job)
+    jobs = gang_members.members(txn.jobs.rows, job) if job is not None else []
+    return [member for member in jobs if member.actual in LIVE_JOB]
 
 
 def _mark_cancelled(txn: Txn, item: Work, reason: str) -> Work:
@@ -436,8 +459,7 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
             f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
         )
     spec = item.spec
-    last_job = txn.jobs.get(item.job)
-    if last_job is not None and last_job.actual in LIVE_JOB:
+    for last_job in _live_jobs(txn, item):
         raise Refused(
             Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"
         )
@@ -476,5 +498,6 @@ def handle_item_deadline(txn: Txn, item: Work) -> None:
     if item.status is not WorkStatus.COMPLETED:
         checkpoints.delete_item_checkpoints(txn, item)
     for number in range(1, item.grants + 1):
-        txn.jobs.delete(f"{item.work}.{number}")
+        for job in gang_members.members(txn.jobs.rows, txn.jobs.rows[f"{item.work}.{number}"]):
+            txn.jobs.delete(job.job)
     txn.work.delete(item.work)

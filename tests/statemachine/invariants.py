@@ -14,10 +14,10 @@ from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import GauntletStatus
-from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Job
+from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.matches import Match
 from statemachine.schema.models import ModelStatus
-from statemachine.schema.work import OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 
@@ -60,16 +60,41 @@ def _check_checkpoints(state: State) -> None:
             assert row.digest in {output.digest for output in job.outputs}
 
 
+def _first_job(job: Job) -> str:
+    return job.gang.first_job if job.gang else job.job
+
+
+def _check_gangs(state: State) -> None:
+    """Check that a gang has all of its members, that they start together and that they stop together."""
+    gangs: dict[str, list[Job]] = defaultdict(list)
+    for job in state.jobs.values():
+        assert bool(job.gang) == (job.needs.nodes > 1)
+        if job.gang:
+            gangs[job.gang.first_job].append(job)
+    for members in gangs.values():
+        size = members[0].needs.nodes
+        assert sorted(member.rank for member in members) == list(range(size)), "a gang lacks a member"
+        assert len({member.peer for member in members}) == size
+        if any(member.started_at_ms or member.actual is Actual.SUCCEEDED for member in members):
+            assert all(member.gang and member.gang.ready for member in members), "a member ran before the barrier"
+            assert len({(m.gang.address, m.gang.port, m.gang.checkpoint) for m in members if m.gang}) == 1
+        is_ending = any(m.desired is Desired.STOP and not (m.rank and m.actual is Actual.SUCCEEDED) for m in members)
+        assert not is_ending or all(member.desired is Desired.STOP for member in members), "a member runs on alone"
+        assert not any(member.outputs for member in members if member.rank)
+
+
 def _check_work_and_jobs(state: State) -> None:
-    live = Counter(job.work for job in state.jobs.values() if job.actual in LIVE_JOB)
-    assert all(n == 1 for n in live.values()), "an item has two live jobs"
+    attempts = {(job.work, _first_job(job)) for job in state.jobs.values() if job.actual in LIVE_JOB}
+    live = Counter(work for work, _ in attempts)
+    assert all(n == 1 for n in live.values()), "an item has two live attempts"
+    _check_gangs(state)
     fences = [job.fence for job in state.jobs.values()]
     assert len(set(fences)) == len(fences)
     assert max(fences, default=0) <= state.cluster.fence
     for job in state.jobs.values():
         assert job.work in state.work, "a job outlived its item"
         if job.actual in LIVE_JOB:
-            assert state.work[job.work].job == job.job
+            assert state.work[job.work].job == _first_job(job)
     names: Counter[str] = Counter()
     for key, row in state.work.items():
         assert 0 <= row.attempts <= row.spec.max_attempts
@@ -78,6 +103,8 @@ def _check_work_and_jobs(state: State) -> None:
         job = state.jobs.get(row.job)
         if row.status is WorkStatus.PENDING:
             assert row.job == ""
+        elif row.status in LIVE_WORK and job is not None and job.gang:
+            assert key in live, "an item is still assigned although all members of its gang have ended"
         elif row.status is WorkStatus.CLAIMED:
             assert job is not None
             assert job.actual in (Actual.PENDING, Actual.STARTING)

@@ -28,10 +28,16 @@ from statemachine.machine import StateMachine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.codec import GROUPS, KEYED
 from statemachine.snapshot_format import SnapshotDamaged
-from statemachine.types import Natural, Needs, Short
+from statemachine.types import Natural, Short, Value
 from tests.support.state_machine import given
 
 LATER = 2
+
+
+class Resources(Value, frozen=True):
+    """A value that both releases define in the same way."""
+
+    gpus: Natural = 0
 
 
 class OldPart(Struct, frozen=True, forbid_unknown_fields=True):
@@ -47,7 +53,7 @@ class Old(Struct, frozen=True, forbid_unknown_fields=True):
     either: Annotated[int, Meta(ge=0)] | None = None
     many: Annotated[tuple[OldPart, ...], Meta(max_length=2)] = ()
     named: dict[Short, OldPart] = {}
-    needs: Needs | None = None
+    needs: Resources | None = None
 
 
 class Part(Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,7 +71,7 @@ class Now(Struct, frozen=True, forbid_unknown_fields=True):
     either: Annotated[int, Meta(ge=0)] | None = None
     many: Annotated[tuple[Part, ...], Meta(max_length=2)] = ()
     named: dict[Short, Part] = {}
-    needs: Needs | None = None
+    needs: Resources | None = None
 
 
 NAME = "controller/x"
@@ -194,7 +200,7 @@ def test_a_snapshot_with_a_setting_that_a_release_does_not_know_says_so():
 
 
 def test_an_encoded_setting_needs_only_the_level_of_its_values():
-    usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Needs(gpus=1))
+    usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Resources(gpus=1))
     assert minimum_feature_level(usual) == 1
     with older():
         assert given().do(changed(settings_codec.encode(usual)))

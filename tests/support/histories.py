@@ -97,6 +97,7 @@ from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Output, Scope, Take, VoterInfo
+from tests.support.gangs import gang_commands
 from tests.support.shapes import GOLDEN, write_shapes
 from tests.support.state_machine import digest_of, item, node, pairs, participant, setting, template
 
@@ -556,6 +557,7 @@ _LEVEL_4_MAKERS = (
     _orphans,
     _ratings,
     _windows,
+    gang_commands,
 )
 
 

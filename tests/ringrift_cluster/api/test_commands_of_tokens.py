@@ -23,6 +23,7 @@ from statemachine.commands.artifacts import (
     ReleaseHolder,
 )
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
+from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
     CompleteJob,
     FailJob,
@@ -85,6 +86,7 @@ OTHERS: list[Command] = [
     FailJob("sp-0.1", 1, "user", "broken"),
     SaveCheckpoint("sp-0.1", 1, "ab" * 32, 5),
     ReportCheckpointProblem("sp-0.1", 1, True, "no live node holds it"),
+    ReportMemberReady("sp-0.1", 1),
     RestartJob("sp-0.1", 1, 1, "cuda", "CUDA error"),
     RenewJobs((JobProgress("sp-0.1", 1),)),
     Once("r-1", 10**9, ClaimWork("c-9", "gpu-2")),

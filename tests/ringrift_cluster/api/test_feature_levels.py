@@ -8,6 +8,7 @@ import pytest
 from ringrift_cluster.api.feature_levels import FEATURE_NAMES
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
@@ -81,6 +82,7 @@ def test_every_gated_command_has_a_description() -> None:
         EndRound,
         RecordRating,
         AddWork3,
+        PlaceGang,
     }
-    of_agents = {ReportOrphans, ReportCheckpointProblem, JoinEphemeralPeer}
+    of_agents = {ReportMemberReady, ReportOrphans, ReportCheckpointProblem, JoinEphemeralPeer}
     assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}

@@ -1,0 +1,176 @@
+"""State transitions of a gang: the jobs that run one attempt of a work item on several nodes.
+
+    placed -> every member is ready -> the programs run -> rank 0 succeeds    the item completes; the others are stopped
+    at any point, a member fails, is lost or must stop                        the others are stopped in that transaction
+
+A member is never replaced on its own. The item stays claimed or running until all members have ended, so two attempts
+never overlap. It is then requeued or failed once, for the failure of one member.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from statemachine.accounting import spending, usage
+from statemachine.commands.gangs import ReportMemberReady
+from statemachine.commands.jobs import CompleteJob
+from statemachine.errors import Code, Refused
+from statemachine.jobs import quarantine, retries
+from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailure, Membership
+from statemachine.schema.peers import OWNER_HOURS_PREFIX, STOPPING
+from statemachine.schema.work import LIVE_WORK
+from statemachine.state import Txn
+from statemachine.work.gang_members import failure_precedence, members, responsible_job
+
+#: The precedences of a failure. When one member dies, the others fail with connection errors, which may be reported
+#: first. The first failure is therefore the cause of the gang's end only until one with a higher precedence occurs.
+PROGRAM_ERROR, INTERRUPTED, NODE_LOSS = 1, 2, 3
+MAX_REASON_CHARS = 4096
+#: Maximum length of the reason for a stop request. The agent sends the reason back if it releases the job.
+MAX_STOP_REASON_CHARS = 256
+
+
+def _membership(job: Job) -> Membership:
+    if not job.gang:
+        raise Refused(Code.INVALID, f"job {job.job!r} is not a member of a gang")
+    return job.gang
+
+
+def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
+    """Record that a member has reached the start barrier, and open the barrier if it is the last one."""
+    gang = _membership(job)
+    if job.desired is Desired.STOP:
+        return
+    if gang.ready:
+        # A restarted agent prepares the job again. The first port stays, because other members may already use it.
+        if cmd.checkpoint != gang.checkpoint:
+            _stop_for_checkpoint_mismatch(txn, job)
+        return
+    if not gang.rank and not (cmd.address and cmd.port):
+        raise Refused(Code.INVALID, f"job {job.job!r} has rank 0 and must report the rendezvous address and port")
+    gang = replace(gang, ready=True, checkpoint=cmd.checkpoint, address=cmd.address, port=cmd.port)
+    all_members = members(txn.jobs.rows, txn.jobs.change(job.job, actual=Actual.STARTING, gang=gang))
+    memberships = [_membership(member) for member in all_members]
+    if not all(membership.ready for membership in memberships):
+        return
+    first = memberships[0]
+    for member, membership in zip(all_members, memberships, strict=True):
+        if membership.checkpoint != first.checkpoint:
+            _stop_for_checkpoint_mismatch(txn, member)
+            return
+    for member, membership in zip(all_members, memberships, strict=True):
+        txn.jobs.change(member.job, gang=replace(membership, may_start=True, address=first.address, port=first.port))
+
+
+def _stop_for_checkpoint_mismatch(txn: Txn, job: Job) -> None:
+    """Release a gang whose members would resume from different steps and then wait for each other forever."""
+    stop_gang(txn, job, "released", "it could not restore the same checkpoint as the other members", PROGRAM_ERROR)
+
+
+def require_open_barrier(job: Job) -> None:
+    """Refuse a report that a member's program has run before all members were ready."""
+    if not _membership(job).may_start:
+        raise Refused(Code.INVALID, f"job {job.job!r} cannot run before all members of its gang are ready")
+
+
+def check_completion(job: Job, cmd: CompleteJob) -> None:
+    """Refuse a member's success if it cannot be the result of a complete run."""
+    require_open_barrier(job)
+    if cmd.stopped:
+        raise Refused(Code.INVALID, f"job {job.job!r} belongs to a gang, which has no partial results; report a stop")
+
+
+def complete_other_rank(txn: Txn, job: Job, cmd: CompleteJob) -> None:
+    """Record the success of a member other than rank 0. Its outputs and counts are ignored."""
+    txn.jobs.change(
+        job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
+    )
+    quarantine.count_success(txn, job.peer)
+    finish_member(txn, job, "")
+
+
+def record_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code: int = 0) -> None:
+    """Stop the gang of a member that is about to end without success. Call this while the member's row is live."""
+    node = txn.peers.rows[job.peer]
+    is_shutdown = error_class == "stopped" and node.facts.not_ready.startswith((STOPPING, OWNER_HOURS_PREFIX))
+    if error_class in ("lost", "preempted") or is_shutdown:
+        precedence = NODE_LOSS
+    elif error_class == "oom" or (error_class == "user" and exit_code in retries.SIGNAL_EXIT_CODES):
+        precedence = INTERRUPTED
+    else:
+        precedence = PROGRAM_ERROR
+    if _attribute_failure(txn, job, error_class, reason, precedence):
+        _stop_other_members(txn, job, _describe(job, reason))
+
+
+def stop_gang(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> None:
+    """Ask all members of a gang to stop, because of a problem with its live member `job`."""
+    if _attribute_failure(txn, job, error_class, reason, precedence):
+        _stop_member(txn, txn.jobs.require(job.job), reason)
+        _stop_other_members(txn, job, _describe(job, reason))
+
+
+def stop_gangs_on_node(txn: Txn, peer: str, error_class: str, reason: str) -> None:
+    """Stop every gang with a member on a node that is failing or going away. The others would only wait for it."""
+    for name in txn.state.index.live_jobs_of(peer):
+        if (job := txn.jobs.require(name)).gang:
+            stop_gang(txn, job, error_class, reason, NODE_LOSS)
+
+
+def stop_after_result(txn: Txn, job: Job) -> None:
+    """Ask the remaining members to exit after rank 0 has succeeded. They have the usual grace period."""
+    _stop_other_members(txn, job, "rank 0 has finished")
+
+
+def late_member(txn: Txn, job: Job) -> Job:
+    """Return the first member that has not reached the start barrier, or `job` if all have."""
+    waiting_for = (member for member in members(txn.jobs.rows, job) if not _membership(member).ready)
+    return next(waiting_for, job)
+
+
+def finish_member(txn: Txn, job: Job, error_class: str) -> str:
+    """Charge a member that has just ended. If it was the last, requeue or fail the item. Return the item's status."""
+    if error_class != "lost":
+        usage.record_job_usage(txn, job)
+        spending.record_job_spending(txn, job)
+    work = txn.work.require(job.work)
+    all_members = members(txn.jobs.rows, job)
+    if work.status not in LIVE_WORK or any(member.actual in LIVE_JOB for member in all_members):
+        return work.status
+    culprit = responsible_job(txn.jobs.rows, all_members[0])
+    failure = _membership(culprit).failure
+    assert failure is not None  # Rank 0 ended without a result, which records a failure unless one exists.
+    is_node_suspected = failure.error_class not in ("lost", "stopped", "released", "preempted")
+    if is_node_suspected and not quarantine.is_widespread_failure(txn, culprit, failure.error_class):
+        quarantine.count_failure(txn, culprit.peer)
+    reason = _describe(culprit, failure.reason)
+    return retries.decide_retry(txn, culprit, failure.error_class, reason, was_stop_requested=False)
+
+
+def _attribute_failure(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:
+    """Make a live member's failure the cause of its gang's end. Return False if it is only a consequence."""
+    if txn.work.require(job.work).status not in LIVE_WORK:
+        return False
+    if precedence <= max(map(failure_precedence, members(txn.jobs.rows, job))):
+        return False
+    failure = MemberFailure(precedence, error_class, reason)
+    txn.jobs.change(job.job, gang=replace(_membership(job), failure=failure))
+    return True
+
+
+def _describe(job: Job, reason: str) -> str:
+    return f"rank {job.rank} on {job.peer}: {reason}"[:MAX_REASON_CHARS]
+
+
+def _stop_other_members(txn: Txn, job: Job, reason: str) -> None:
+    for member in members(txn.jobs.rows, job):
+        if member.job != job.job:
+            _stop_member(txn, member, reason)
+
+
+def _stop_member(txn: Txn, member: Job, reason: str) -> None:
+    # A job that has ended also has the desired state `stop`.
+    if member.desired is Desired.RUN:
+        reason = reason.partition("\n")[0][:MAX_STOP_REASON_CHARS]
+        txn.jobs.change(member.job, desired=Desired.STOP, reason=reason)
+        txn.emit("JobStopping", member.job, peer=member.peer, reason=reason, **txn.subject(member))

@@ -1,0 +1,46 @@
+"""Read-only helpers for the jobs of a gang and for the networks on which gangs run.
+
+Rank 0 of an item's Nth assignment is the job `ITEM.N`, like the only job of an ordinary item. Rank R is `ITEM.N.rR`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from statemachine.schema.jobs import Job
+from statemachine.schema.peers import SSH, Peer
+
+#: The feature level from which an item can run on several nodes.
+LEVEL = 4
+#: A node announces its gang network as a label with this prefix, because `PeerFacts` cannot have more fields.
+NETWORK_LABEL = "gang-network:"
+
+
+def gang_network(peer: Peer) -> str:
+    """Return the name of a node's gang network, or an empty string if the node cannot join a gang."""
+    labels = () if peer.role == SSH else peer.facts.labels
+    return next((label.removeprefix(NETWORK_LABEL) for label in labels if label.startswith(NETWORK_LABEL)), "")
+
+
+def member_job_id(first_job: str, rank: int) -> str:
+    """Return the job ID of a gang member, given the job ID of rank 0."""
+    return f"{first_job}.r{rank}" if rank else first_job
+
+
+def members(jobs: Mapping[str, Job], job: Job) -> list[Job]:
+    """Return the current rows of all members of a job's gang in rank order, or only the job if it has no gang."""
+    if not job.gang:
+        return [job]
+    return [jobs[member_job_id(job.gang.first_job, rank)] for rank in range(job.needs.nodes)]
+
+
+def responsible_job(jobs: Mapping[str, Job], job: Job) -> Job:
+    """Return the member whose failure ended a job's gang, or the job itself if there is no such member."""
+    if not job.gang:
+        return job
+    return max((job, *members(jobs, job)), key=failure_precedence)
+
+
+def failure_precedence(job: Job) -> int:
+    """Return the precedence of the failure that is attributed to a gang member, or 0 if there is none."""
+    return job.gang.failure.precedence if job.gang and job.gang.failure else 0
