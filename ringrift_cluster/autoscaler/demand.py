@@ -48,7 +48,8 @@ def pending_demands(state: State) -> list[WaitingDemand]:
             item = state.work[name]
             if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, live):
                 continue
-            if input_obstacle(item, unserved):
+            # A rented machine is not known to be on a gang's network, so it would stay idle.
+            if input_obstacle(item, unserved) or state.resource_needs(item.spec).nodes > 1:
                 continue
             last_key = work_type, state.resource_needs(item.spec)
             counts[last_key] += 1

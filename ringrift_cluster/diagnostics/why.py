@@ -15,6 +15,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
@@ -74,6 +75,8 @@ class SchedulingExplainer:
         if item.status not in LIVE_WORK:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
+        if job.gang:
+            return Why(item.status, f"{item.status} {gangs.describe_live_gang(self._state, job)}")
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
         if build := describe_build(self._state, job):
             message += f" ({build})"
@@ -112,6 +115,8 @@ class SchedulingExplainer:
         if allocation is not None and not allocation.jobs:
             # The item is about to start, unless the cluster has been inactive for a long time.
             return any(usage.at_ms > state.now_ms - state.timing.alarm_after_ms for usage in state.usage.values())
+        if state.resource_needs(spec).nodes > 1:
+            return allocation is not None  # A gang without a reservation may never fit.
         urgency = self._next_scheduling_pass.balance.place(item)
         if gating_work_expected(state) and urgency.first >= BlockedResult.TRAINING:
             return True
@@ -143,10 +148,10 @@ class SchedulingExplainer:
         allocation = self._next_scheduling_pass.given.get(item.work)
         if allocation is None:
             return self._explain_unplaced(item)
-        node = allocation.peer.peer
+        node = gangs.describe_gang_allocation(allocation) if allocation.gang else allocation.peer.peer
         if not allocation.jobs:
             return Why(item.status, f"the item is about to start on {node}")
-        location = f"{' and '.join(allocation.gpus)} of {node}" if allocation.gpus else node
+        location = f"{' and '.join(allocation.gpus)} of {node}" if allocation.gpus and not allocation.gang else node
         others = f" and {len(allocation.jobs) - 1} more" if len(allocation.jobs) > 1 else ""
         text = f"the item has reserved {location} and is waiting for {allocation.jobs[0].job}{others} to finish"
         return _build_explanation(item.status, text, [Obstacle("room_kept", text)])
@@ -195,12 +200,18 @@ class SchedulingExplainer:
         if not state.peers:
             text = "no node has joined the cluster"
             return _build_explanation(item.status, text, [Obstacle("no_peers", text)])
+
+        def obstacle_if_idle(peer: Peer) -> Obstacle | None:
+            return placement_obstacle(healthy_node_copy(peer), item.spec.work_type, needs, (), state.limits, lacked)
+
+        if needs.nodes > 1:
+            member_obstacle = partial(self._member_obstacle, item=item)
+            text, obstacles = gangs.explain_unplaced_gang(state, needs, obstacle_if_idle, member_obstacle)
+            return _build_explanation(item.status, text, obstacles)
         temporary: list[Obstacle] = []
         permanent: list[Obstacle] = []
         for peer in _sample_evenly(list(state.peers.values())):
-            permanent_obstacle = placement_obstacle(
-                healthy_node_copy(peer), item.spec.work_type, needs, (), state.limits, lacked
-            )
+            permanent_obstacle = obstacle_if_idle(peer)
             if permanent_obstacle is None:
                 temporary.append(self._obstacle_on_node(peer, item))
             else:
@@ -210,6 +221,14 @@ class SchedulingExplainer:
             return _build_explanation(item.status, "no node has free capacity for the item", [*absent, *temporary])
         text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
         return _build_explanation(item.status, text, permanent)
+
+    def _member_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
+        """Explain why a node cannot run one member of a gang in the next scheduling pass, or return None if it can."""
+        state, spec = self._state, item.spec
+        demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
+        allocator = node_cache_for(state).for_work
+        is_free = peer.peer in allocator.peers and allocator.look(state, demand, peer, allocator.jobs(peer.peer))
+        return None if is_free else self._obstacle_on_node(peer, item)
 
     def explain_capacity(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
@@ -253,7 +272,8 @@ class SchedulingExplainer:
         """The first item that the next pass assigns to each node, and whether that item must wait for running jobs."""
         assignments: dict[str, tuple[str, bool]] = {}
         for work, allocation in self._next_scheduling_pass.given.items():
-            assignments.setdefault(allocation.peer.peer, (work, bool(allocation.jobs)))
+            for part in allocation.parts:
+                assignments.setdefault(part.peer.peer, (work, bool(allocation.jobs)))
         return assignments
 
     # --- Nodes ------------------------------------------------------------------------------------------------------
@@ -274,9 +294,10 @@ class SchedulingExplainer:
         if obstacle is not None:
             return _build_explanation(peer.status, obstacle.detail, [obstacle])
         assignments = self._next_scheduling_pass.given.items()
-        starting_item = next(
-            (work for work, allocation in assignments if allocation.peer.peer == name and not allocation.jobs), ""
+        starting = (
+            (work, part) for work, allocation in assignments if not allocation.jobs for part in allocation.parts
         )
+        starting_item = next((work for work, part in starting if part.peer.peer == name), "")
         if starting_item:
             return Why(peer.status, f"{starting_item} is about to start on {name}")
         count = len(self._live_node_jobs(name))
@@ -298,7 +319,10 @@ class SchedulingExplainer:
             return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
         obstacles = []
         for item in waiting:
-            obstacle = self._item_obstacle(item) or self._obstacle_on_node(peer, item)
+            obstacle = self._item_obstacle(item)
+            if obstacle is None and state.resource_needs(item.spec).nodes > 1:
+                obstacle = Obstacle("gang", self._explain_pending(item).sentence)
+            obstacle = obstacle or self._obstacle_on_node(peer, item)
             obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
         return _build_explanation(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
 

@@ -48,6 +48,13 @@ class Allocation:
     reason: str
     #: Whether the GPUs are in the preferred range for the work item's board size.
     suits: bool = True
+    #: For a gang, the allocation of each rank. `peer` and `gpus` then describe rank 0, and `jobs` all ranks.
+    gang: tuple[Allocation, ...] = ()
+
+    @property
+    def parts(self) -> tuple[Allocation, ...]:
+        """The allocation on each node."""
+        return self.gang or (self,)
 
 
 class NodeRequirements(NamedTuple):
@@ -120,7 +127,10 @@ class OfferCache(Generic[D]):
         self.look = look
         #: Whether `best` returns a result only after all changed nodes have been evaluated.
         self._requires_all_nodes = of_all
-        self._peers: dict[str, Peer] = {}
+        #: The schedulable nodes.
+        self.peers: dict[str, Peer] = {}
+        #: The gang networks on which a gang holds a reservation in the current pass.
+        self.reserved_networks: set[str] = set()
         self._jobs: dict[str, Sequence[Job]] = {}
         #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
@@ -134,6 +144,7 @@ class OfferCache(Generic[D]):
             self._invalidate_node(name)
         self._planned.clear()
         self._holders.clear()
+        self.reserved_networks.clear()
         self._evaluations_left = sys.maxsize if everywhere else MAX_NODE_EVALUATIONS
 
     def forget(self) -> None:
@@ -142,12 +153,12 @@ class OfferCache(Generic[D]):
 
     def write(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
         """Add or update a schedulable node and its jobs."""
-        self._peers[name], self._jobs[name] = peer, jobs
+        self.peers[name], self._jobs[name] = peer, jobs
         self._invalidate_node(name)
 
     def remove(self, name: str) -> None:
         """Remove a node that is no longer schedulable."""
-        if self._peers.pop(name, None) is not None:
+        if self.peers.pop(name, None) is not None:
             del self._jobs[name]
             self._invalidate_node(name)
 
@@ -179,7 +190,7 @@ class OfferCache(Generic[D]):
         )
         offer = ranking.offers[name][1]
         reason = f"power={-offer.cost[-1]} local_inputs={local_inputs.get(name, 0)} room={-slots} failures={failures}"
-        return Allocation(self._peers[name], offer.gpus, offer.jobs, reason, offer.suits)
+        return Allocation(self.peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
     def _invalidate_node(self, name: str) -> None:
         for ranking in self._rankings.values():
@@ -191,13 +202,13 @@ class OfferCache(Generic[D]):
     def _refresh_ranking(self, state: State, demand: D) -> _OfferRanking:
         """Return the node ranking for a demand, after re-evaluating the nodes that have changed."""
         # Reinsert the ranking to keep the dictionary in least-recently-used order.
-        ranking = self._rankings.pop(demand, None) or _OfferRanking(changed=dict.fromkeys(self._peers))
+        ranking = self._rankings.pop(demand, None) or _OfferRanking(changed=dict.fromkeys(self.peers))
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
             del self._rankings[next(iter(self._rankings))]
         for name in list(islice(ranking.changed, self._evaluations_left)):
             del ranking.changed[name]
-            peer = self._peers.get(name)
+            peer = self.peers.get(name)
             if peer is None:
                 continue
             self._evaluations_left -= 1

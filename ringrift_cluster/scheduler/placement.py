@@ -10,8 +10,8 @@ current head blocks a gating decision or the next model. A large item that does 
 smaller item is placed, so that it is not overtaken indefinitely. If a training job has waited too long, the self-play
 jobs on its reserved resources are stopped, and their results so far are kept.
 
-`node_selection` chooses the node and GPUs, except for training jobs, which use `training_placement`. The state machine
-validates each placement again when it is applied.
+`node_selection` chooses the node and GPUs, except for training jobs, which use `training_placement`. `gang_selection`
+combines the nodes of an item that needs several. The state machine validates each placement again when it is applied.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from executors.jobs.templates import seed_for_work
+from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.node_selection import (
@@ -35,9 +36,13 @@ from ringrift_cluster.scheduler.node_selection import (
     placeholder_job,
 )
 from ringrift_cluster.scheduler.queue_order import QueueHeads
-from ringrift_cluster.scheduler.training_placement import ReservationDemand, needs_more_resources, reserve_training
+from ringrift_cluster.scheduler.training_placement import (
+    ReservationDemand,
+    best_reservation,
+    needs_more_resources,
+    reserve_training,
+)
 from statemachine.commands import Command
-from statemachine.commands.work import PlaceWork
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -95,7 +100,8 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
         if allocation is not None and plan.reserve_for_blocked_items(item):
             allocation = plan.best_allocation(item)
         if allocation is not None:
-            plan.balance.add(plan.give(item, allocation))
+            for job in plan.give(item, allocation):
+                plan.balance.add(job)
         else:
             plan.block(item)
         advance(queue_index)
@@ -204,7 +210,9 @@ class SchedulingPass:
         demand = build_node_requirements(
             self.state, spec.work_type, spec.config, self.state.resource_needs(spec), spec.template
         )
-        allocation = self._offers.best(self.state, demand, item) if demand not in unmet else None
+        if demand in unmet:
+            return None
+        allocation = gang_selection.best_allocation(self.state, self._offers, demand, item)
         if allocation is None:
             unmet.add(demand)
         return allocation
@@ -237,28 +245,25 @@ class SchedulingPass:
             if any((other.work_type, other.config) == (spec.work_type, spec.config) for other in others):
                 return
         self._attempts += 1
-        for node in dict.fromkeys(allocation.peer.peer for allocation in self.given.values()):
+        for node in dict.fromkeys(part.peer.peer for allocation in self.given.values() for part in allocation.parts):
             self._reservable.plan(node, self._offers.jobs(node))
         lacked = programs_missing_on_nodes(state, spec.template, spec.config)
         demand = ReservationDemand(
             spec.work_type, state.resource_needs(spec), waits=True, lacked=lacked, preempts=False
         )
-        if (allocation := self._reservable.best(state, demand, item)) is not None:
+        if (allocation := best_reservation(state, self._reservable, demand, item)) is not None:
             self.give(item, allocation)
 
-    def give(self, item: Work, allocation: Allocation) -> Job:
+    def give(self, item: Work, allocation: Allocation) -> list[Job]:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
-        job = placeholder_job(self.state, item, allocation.peer.peer, allocation.gpus)
-        self._offers.plan(job.peer, [*self._offers.jobs(job.peer), job])
+        jobs = [placeholder_job(self.state, item, part.peer.peer, part.gpus) for part in allocation.parts]
+        for job in jobs:
+            self._offers.plan(job.peer, [*self._offers.jobs(job.peer), job])
         self.given[item.work] = allocation
         if not allocation.jobs:
             self._live[item.spec.work_type, item.spec.config] += 1
-            self.commands.append(
-                PlaceWork(
-                    item.work, allocation.peer.peer, allocation.peer.incarnation, allocation.gpus, allocation.reason
-                )
-            )
-        return job
+            self.commands.append(gang_selection.placement_command(item, allocation))
+        return jobs
 
 
 class _QueueScan:

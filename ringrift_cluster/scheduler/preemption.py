@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.scheduler.node_cache import node_cache_for
-from ringrift_cluster.scheduler.training_placement import is_training_overdue, reserve_training
+from ringrift_cluster.scheduler.training_placement import is_preemptible, is_training_overdue, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Desired
@@ -22,7 +22,8 @@ def preempt_selfplay(state: State) -> list[Command]:
     return [
         StopJob(job=job.job, fence=job.fence, reason=f"preempted by {item.work}, which has waited too long"[:256])
         for item, allocation in reserve_training(state, nodes.for_reservations, balance)
-        if is_training_overdue(state, item)
+        # A gang that also waits for other jobs could not start, so stopping self-play would only waste its work.
+        if is_training_overdue(state, item) and all(map(is_preemptible, allocation.jobs))
         for job in allocation.jobs
         if job.desired is Desired.RUN
     ]

@@ -7,15 +7,19 @@ stopping jobs count as finished, so every pass chooses the same resources until 
 
 Any other work item gets a reservation only when a smaller item is about to overtake it. The item waits for the fewest
 jobs, of any type, that free enough capacity. None of these jobs is stopped.
+
+A gang follows the same rules on several nodes. Because it needs all of them at once, more urgent work could take one of
+them again and again, so a gang that has waited too long gets its reservation before all other work.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
 
+from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
@@ -27,6 +31,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import (
+    EXCLUSIVE_TYPES,
     WHOLE_GPU_TYPES,
     input_obstacle,
     item_obstacle,
@@ -34,12 +39,16 @@ from statemachine.work.eligibility import (
     placeable_gpus,
     placement_obstacle,
 )
+from statemachine.work.gang_members import LEVEL as GANG_LEVEL
+from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of pending training items examined per config to find a runnable item.
 MAX_EXAMINED = 1_000
 #: The work type that can be preempted by training jobs.
 PREEMPTIBLE_WORK_TYPE = "selfplay"
+#: A gang that has waited this long is served before all other work. A training gang may be served earlier.
+GANG_STARVATION_MS = 1_800_000
 
 
 class ReservationDemand(NamedTuple):
@@ -57,12 +66,16 @@ class ReservationDemand(NamedTuple):
 def reserve_training(
     state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
-    """Return each config's first runnable training item and its allocation, until training exceeds its fair share."""
-    reservations: list[tuple[Work, Allocation]] = []
+    """Return each config's first runnable training item and its allocation, until training exceeds its fair share.
+
+    Starving gangs of any work type come first.
+    """
+    reservations = _reserve_starving_gangs(state, offers, balance)
+    served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
     unserved = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
-    for work_type, _, group in state.index.groups():
-        if work_type not in WHOLE_GPU_TYPES:
+    for work_type, config, group in state.index.groups():
+        if work_type not in WHOLE_GPU_TYPES or (work_type, config) in served_queues:
             continue
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
@@ -82,18 +95,84 @@ def reserve_training(
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waits = not is_training_overdue(state, item) and state.timing.yield_after_ms > 0
-            allocation = offers.best(state, ReservationDemand(work_type, needs, waits, missing_programs), item)
+            demand = ReservationDemand(work_type, needs, waits, missing_programs)
+            allocation = best_reservation(state, offers, demand, item)
             if allocation is None:
                 unmet.add((needs, missing_programs))
                 continue
             reservations.append((item, allocation))
-            node = allocation.peer.peer
-            displaced = {job.job for job in allocation.jobs}
-            planned = placeholder_job(state, item, node, allocation.gpus)
-            offers.plan(node, [*(job for job in offers.jobs(node) if job.job not in displaced), planned])
-            balance.add(planned)
+            _plan_reservation(state, offers, balance, item, allocation)
             break
     return reservations
+
+
+def best_reservation(
+    state: State, offers: OfferCache[ReservationDemand], demand: ReservationDemand, item: Work
+) -> Allocation | None:
+    """Return the resources that a work item takes or reserves. A gang that must wait becomes its network's only one."""
+    allocation = gang_selection.best_allocation(state, offers, demand, item)
+    if allocation is not None and allocation.gang and allocation.jobs:
+        offers.reserved_networks.add(gang_network(allocation.peer))
+    return allocation
+
+
+def _plan_reservation(
+    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance, item: Work, allocation: Allocation
+) -> None:
+    for part in allocation.parts:
+        node = part.peer.peer
+        # A gang may wait for hours. Its awaited jobs stay in the plan, so that their resources do not appear free.
+        displaced = set() if allocation.gang else {job.job for job in part.jobs}
+        planned = placeholder_job(state, item, node, part.gpus)
+        offers.plan(node, [*(job for job in offers.jobs(node) if job.job not in displaced), planned])
+        balance.add(planned)
+
+
+def _reserve_starving_gangs(
+    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
+) -> list[tuple[Work, Allocation]]:
+    """Reserve nodes for the gangs that have waited too long, oldest first. A gang that can never fit gets none."""
+    reservations: list[tuple[Work, Allocation]] = []
+    exclusive_queues: set[tuple[str, str]] = set()
+    unmet: set[ReservationDemand] = set()
+    unserved = partial(availability.is_artifact_unavailable, state)
+    for item in sorted(_starving_gangs(state), key=lambda item: item.seq):
+        spec, needs = item.spec, state.resource_needs(item.spec)
+        is_training = spec.work_type in WHOLE_GPU_TYPES
+        lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+        demand = ReservationDemand(spec.work_type, needs, waits=False, lacked=lacked, preempts=False)
+        if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
+            continue
+        # Without this limit, a long queue of gangs would keep all other work off their network.
+        if not is_training and balance.is_over(spec.work_type, on_gpu=needs.gpus > 0):
+            continue
+        if item_obstacle(item, state.now_ms, state.work.get, state.index.live) or input_obstacle(item, unserved):
+            continue
+        allocation = best_reservation(state, offers, demand._replace(preempts=True), item) if is_training else None
+        allocation = allocation or best_reservation(state, offers, demand, item)
+        if allocation is None:
+            unmet.add(demand)
+            continue
+        reservations.append((item, allocation))
+        _plan_reservation(state, offers, balance, item, allocation)
+        if spec.work_type in EXCLUSIVE_TYPES:
+            exclusive_queues.add((spec.work_type, spec.config))
+    return reservations
+
+
+def _starving_gangs(state: State) -> Iterator[Work]:
+    """Yield the pending gangs that have waited too long. Queues without a gang are not scanned."""
+    if state.cluster.feature_level < GANG_LEVEL:
+        return
+    for _, _, group in state.index.groups():
+        requests = islice(group.asks, MAX_EXAMINED)
+        if not any((needs or state.needs_of_template(template)).nodes > 1 for template, needs in requests):
+            continue
+        for _, _, name in islice(group.queue, MAX_EXAMINED):
+            item = state.work[name]
+            has_waited = state.now_ms - item.ready_at_ms >= GANG_STARVATION_MS or is_training_overdue(state, item)
+            if has_waited and state.resource_needs(item.spec).nodes > 1:
+                yield item
 
 
 def is_training_overdue(state: State, item: Work) -> bool:
@@ -106,6 +185,8 @@ def is_training_overdue(state: State, item: Work) -> bool:
 def needs_more_resources(state: State, large: Work, small: Work) -> bool:
     """Return whether `large` needs more of a shared resource than `small` does, and so could starve behind it."""
     a, b = state.resource_needs(large.spec), state.resource_needs(small.spec)
+    if a.nodes > b.nodes and bool(a.gpus) == bool(b.gpus):
+        return True
     if 0 < b.ram_bytes < a.ram_bytes or 0 < b.disk_bytes < a.disk_bytes:
         return True
     if not a.gpus or not b.gpus:
@@ -120,7 +201,7 @@ def reservation_offer(
 ) -> NodeOffer | None:
     """Return a node's best GPUs and the jobs that must finish first, or None if the item would still not fit."""
     # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
-    is_displaceable = _is_preemptible if demand.preempts else lambda job: bool(job.job)
+    is_displaceable = is_preemptible if demand.preempts else lambda job: bool(job.job)
     displaceable = [job for job in node_jobs if is_displaceable(job)]
     remaining = [job for job in node_jobs if not is_displaceable(job)]
     if placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.lacked) is not None:
@@ -139,6 +220,8 @@ def _offer_after_jobs_finish(
     free: list[str],
 ) -> NodeOffer | None:
     """Choose the jobs that a large work item waits for, oldest first. Return None if it need not wait for any job.
+
+    A gang also gets an offer from a free node, because it must hold that node while it waits for the others.
 
     The cost is the number of these jobs. It can only decrease during a reservation, so the reservation moves only to a
     better allocation.
@@ -173,7 +256,9 @@ def _offer_after_jobs_finish(
         awaited_jobs[job.job] = job
     jobs = tuple(awaited_jobs.values())
     power = node_gpu_ratings(peer)
-    return NodeOffer(gpus, jobs, (*cost(jobs), -sum(power[uuid] for uuid in gpus))) if jobs else None
+    if not jobs and needs.nodes == 1:
+        return None
+    return NodeOffer(gpus, jobs, (*cost(jobs), -sum(power[uuid] for uuid in gpus)))
 
 
 def _job_uses_resource(job: Job, resource: str) -> bool:
@@ -221,5 +306,5 @@ def _preempting_offer(
     return NodeOffer(gpus, tuple(displaced), cost(sum(power[uuid] for uuid in gpus), displaced))
 
 
-def _is_preemptible(job: Job) -> bool:
+def is_preemptible(job: Job) -> bool:
     return job.work_type == PREEMPTIBLE_WORK_TYPE and not job.claim

@@ -9,6 +9,7 @@ from random import Random
 
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, encode_command
+from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.errors import Code, Refused, Rejected, Result
@@ -17,6 +18,7 @@ from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
+from statemachine.work.gang_members import NETWORK_LABEL
 from tests.simulation.job_checks import JobChecks
 from tests.simulation.loop import Clock
 from tests.simulation.world import World
@@ -36,6 +38,7 @@ class Process:
         self.node = node
         self.work = row.work
         self.job = row.job
+        self.first_job = row.gang.first_job if row.gang else row.job
         self.fence = row.fence
         self.lease_s = row.lease_ms / 1000
         self.spec = work.spec
@@ -65,6 +68,7 @@ class Executor:
         self._node = node
         self._incarnation = incarnation
         self._rng = Random(f"{node} {incarnation} {world.seed}")
+        self._labels = (f"{NETWORK_LABEL}simulated",) if world.gangs else ()
         self._clock = clock
         self._replica = replica
         self._record = record
@@ -73,6 +77,7 @@ class Executor:
         self._index = 0
         self._held: dict[str, Process] = {}
         self._over: set[tuple[str, int]] = set()
+        self._at_barrier: set[int] = set()
 
     async def run(self) -> None:
         await self._join()
@@ -89,7 +94,9 @@ class Executor:
     # Heartbeats
 
     async def _join(self) -> None:
-        facts = PeerFacts(hostname=self._node, cpu_slots=SLOTS, feature_level=SUPPORTED_FEATURE_LEVEL)
+        facts = PeerFacts(
+            hostname=self._node, cpu_slots=SLOTS, labels=self._labels, feature_level=SUPPORTED_FEATURE_LEVEL
+        )
         boot = f"boot-{self._node}-{self._incarnation}"
         command = JoinPeer(self._node, self._incarnation, boot, "follower", f"http://{self._node}", facts)
         while True:
@@ -154,6 +161,11 @@ class Executor:
             return
         if row.desired is Desired.STOP or row.actual is Actual.RUNNING:
             self._conduct(row, self._end(ReleaseJob(row.job, row.fence, "asked"), row))
+            return
+        if row.gang and not row.gang.may_start:
+            if row.fence not in self._at_barrier:
+                self._at_barrier.add(row.fence)
+                self._group.create_task(self._end(ReportMemberReady(row.job, row.fence, "", "127.0.0.1", 1), row))
             return
         lease_ends_at = self._heard_at + row.lease_ms / 1000
         if not fit or self._clock() >= lease_ends_at - MARGIN_S:
@@ -220,5 +232,7 @@ def _completion(process: Process, rng: Random) -> CompleteJob:
             tally = Tally(1, 1, wins, 4 - wins, 0)
             result = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), histogram)
             return CompleteJob(process.job, process.fence, match=result)
+        case "gang":
+            return CompleteJob(process.job, process.fence)
         case _:
             return CompleteJob(process.job, process.fence, outputs=(Output("model.pt", digest, 1000, "model"),))

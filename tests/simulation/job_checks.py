@@ -9,7 +9,10 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.entries import decode_entry
 from statemachine.errors import Rejected, Result
 from statemachine.machine import StateMachine
+from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.work.gang_members import member_job_id, members
 from tests.simulation.world import World
 
 
@@ -19,6 +22,8 @@ class Running(Protocol):
     node: str
     work: str
     job: str
+    #: The job of rank 0, which is `job` unless the process is another member of a gang.
+    first_job: str
     fence: int
 
     def honours(self) -> bool:
@@ -38,6 +43,7 @@ class JobChecks:
         self.games: dict[str, int] = {}
         self.fences: dict[int, str] = {}
         self.started = 0
+        self.members_started = 0
         self.lost = 0
         self._running: list[Running] = []
 
@@ -72,7 +78,7 @@ class JobChecks:
             self.games[row.spec.config] = self.games.get(row.spec.config, 0) + inner.counts.get("games", 0)
 
     def _look(self, index: int) -> None:
-        """Check that each item has at most one live job, fences are unique, and game counts match the reports."""
+        """Check that each item has at most one live attempt, fences are unique, and game counts match the reports."""
         state = self.machine.state
         held: dict[str, str] = {}
         for peer in state.peers:
@@ -80,16 +86,31 @@ class JobChecks:
                 job = state.jobs[name]
                 if self.fences.setdefault(job.fence, name) != name:
                     self._world.fail(f"entry {index}: fence {job.fence} is that of {self.fences[job.fence]} and {name}")
-                if held.setdefault(job.work, name) != name:
+                first_job = job.gang.first_job if job.gang else name
+                if job.gang and (problem := self._gang_problem(job)):
+                    self._world.fail(f"entry {index}: the gang {first_job} {problem}")
+                if held.setdefault(job.work, first_job) != first_job:
                     self._world.fail(f"entry {index}: {job.work} has two live jobs, {held[job.work]} and {name}")
                 work = state.work[job.work]
-                if work.status in LIVE_WORK and work.job != name:
+                if work.status in LIVE_WORK and work.job != first_job:
                     self._world.fail(f"entry {index}: {job.work} is under {work.job}, but {name} lives")
         for config, totals in state.totals.items():
             if totals.games != self.games.get(config, 0):
                 self._world.fail(
                     f"entry {index}: {config} counts {totals.games} games, its reports {self.games.get(config, 0)}"
                 )
+
+    def _gang_problem(self, job: Job) -> str:
+        """Describe how a live member's gang is incomplete or runs on after a failure, or return an empty string."""
+        state = self.machine.state
+        first_job = job.gang.first_job if job.gang else job.job
+        rows = [state.jobs.get(member_job_id(first_job, rank)) for rank in range(job.needs.nodes)]
+        if len({member.peer for member in rows if member is not None}) != job.needs.nodes:
+            return "lacks a member"
+        has_failed = any(member.actual in (Actual.FAILED, Actual.STOPPED, Actual.LOST) for member in rows if member)
+        if job.desired is Desired.RUN and (has_failed or state.peers[job.peer].status is not PeerStatus.ALIVE):
+            return "continues without one of its members"
+        return ""
 
     def finish(self) -> str | None:
         """Describe an inconsistency in the final state, or return None."""
@@ -104,10 +125,15 @@ class JobChecks:
         """Record a process start, and check that no other machine holds a valid lease for the same item."""
         self._running = [r for r in self._running if r.honours()]
         for other in self._running:
-            if other.work == process.work and other.job != process.job:
+            if other.work == process.work and other.first_job != process.first_job:
                 self._world.fail(
                     f"{process.node} started {process.job} (fence {process.fence}) while {other.node} ran "
                     f"{other.job} (fence {other.fence}) on a lease"
                 )
+        job = self.machine.state.jobs[process.job]
+        if job.gang:
+            self.members_started += 1
+            if not all(member.gang and member.gang.ready for member in members(self.machine.state.jobs, job)):
+                self._world.fail(f"{process.node} started {process.job} before all members were ready")
         self.started += 1
         self._running.append(process)

@@ -19,6 +19,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
+from statemachine.work.gang_members import LEVEL as GANG_LEVEL
 from tests.simulation.job_checks import JobChecks
 from tests.simulation.voter import VoterMachine
 from tests.simulation.world import World
@@ -63,6 +64,17 @@ class Operator:
             self._order(RaiseFeatureLevel(level), rounds=1_000)
         for name, value in SETTINGS.items():
             self._order(ChangeSetting(name, settings_codec.encode(value)), rounds=1_000)
+        if self._world.gangs:
+            self._world.after(1.0, self._add_gang)
+
+    def _add_gang(self) -> None:
+        """Keep a few gangs queued, which compete with the pipeline for the nodes."""
+        state = self._job_checks.machine.state
+        group = state.index.group("gang", "")
+        if state.cluster.feature_level >= GANG_LEVEL and (group is None or len(group.queue) < 2):
+            name = f"gang-{self._orders}"
+            self._order(AddWork(name, "gang", priority=90, template="program", needs=Needs(nodes=2)))
+        self._world.after(0.7, self._add_gang)
 
     def act(self, rng: Random) -> None:
         """Send one command that an operator might issue during an incident."""

@@ -50,6 +50,8 @@ class Options:
     size: int = 0
     #: The maximum delay between a turn's clock reading and pysyncobj's own clock reading.
     held_up_s: float = 0.0
+    #: Whether work also runs on several nodes at once. This changes every seed's run, so it is optional.
+    gangs: bool = False
 
     def plan(self, seed: int) -> list[PlannedFault]:
         drawn = draw(seed, self.virtual_s - QUIET_S, self.kinds)
@@ -61,6 +63,7 @@ class Options:
         said += f" --faults {','.join(self.kinds)}" if self.kinds else ""
         said += f" --voters {self.size}" if self.size else ""
         said += f" --held-up {self.held_up_s:g}" if self.held_up_s else ""
+        said += " --gangs" if self.gangs else ""
         said += f" --disable {','.join(self.disabled)}" if self.disabled else ""
         if self.only is not None:
             said += f" --only {','.join(map(str, self.only)) or 'none'}"
@@ -85,7 +88,7 @@ class Outcome:
 def simulate(seed: int, options: Options = Options(), *, trace: bool = False) -> Outcome:
     """Run one seed. Every fourth has 5 voters, the others 3."""
     logging.disable(logging.CRITICAL)
-    world = World(seed, trace, held_up_s=options.held_up_s)
+    world = World(seed, trace, held_up_s=options.held_up_s, gangs=options.gangs)
     environment.rng = random.Random(seed)
     random.seed(seed)
     size = options.size or (5 if seed % 4 == 0 else 3)
@@ -136,6 +139,8 @@ def _counts(cluster: Cluster) -> dict[str, int]:
         "digests of followers": checks.followed,
         "times caught up": cluster.progress.caught_up,
         "jobs started": job_checks.started,
+        "gang members started": job_checks.members_started,
+        "gangs completed": sum(bool(job_checks.machine.state.jobs[job].gang) for job in job_checks.completed.values()),
         "completed": len(job_checks.completed),
         "games": sum(job_checks.games.values()),
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -33,6 +34,13 @@ def simulate(*arguments: str, shrink: bool = False) -> subprocess.CompletedProce
 def test_no_fault_breaks_the_cluster(seed):
     ran = simulate("--seed", str(seed))
     assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@LONG
+def test_no_fault_breaks_a_gang():
+    ran = simulate("--seeds", "6", "--gangs")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert re.search(r"[1-9][\d,]* gangs completed", ran.stdout)
 
 
 @LONG

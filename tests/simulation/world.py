@@ -17,9 +17,10 @@ class Broken(AssertionError):  # noqa: N818 - describes the run
 class World:
     """A clock that advances only with events. The same seed always gives the same run."""
 
-    def __init__(self, seed: int, trace: bool = False, *, held_up_s: float = 0.0) -> None:
+    def __init__(self, seed: int, trace: bool = False, *, held_up_s: float = 0.0, gangs: bool = False) -> None:
         self.seed = seed
         self.held_up_s = held_up_s
+        self.gangs = gangs
         self.now = BEGAN_AT
         self.history: list[str] = []
         self.rng = random.Random(seed)

@@ -1,0 +1,86 @@
+"""Explains the status of a gang: a work item that runs on several nodes at the same time."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+
+from ringrift_cluster.scheduler.gang_selection import Pool, node_pools
+from ringrift_cluster.scheduler.node_selection import Allocation
+from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.schema.peers import Peer
+from statemachine.state import State
+from statemachine.types import Needs
+from statemachine.work import gang_members
+from statemachine.work.eligibility import Obstacle
+from statemachine.work.project_versions import describe_build
+
+#: Maximum number of nodes or members that one message names.
+MAX_NAMED = 8
+
+
+def describe_live_gang(state: State, first_job: Job) -> str:
+    """Describe where a gang runs, and which members it is waiting for."""
+    members = gang_members.members(state.jobs, first_job)
+    text = f"as gang {first_job.job} on {_join(member.peer for member in members)}"
+    culprit = gang_members.responsible_job(state.jobs, first_job)
+    if culprit.gang and culprit.gang.failure:
+        remaining = _join(_member_name(member) for member in members if member.actual in LIVE_JOB)
+        cause = culprit.gang.failure.reason.partition("\n")[0]
+        return (
+            f"{text}, which is stopping because of {_member_name(culprit)} ({cause}); "
+            f"the attempt ends when {remaining} has stopped or lost its lease"
+        )
+    if late := [member for member in members if member.gang and not member.gang.ready]:
+        build = describe_build(state, late[0])
+        return f"{text}, which waits at the start barrier for {_join(map(_member_name, late))}" + (
+            f" ({build})" if build else ""
+        )
+    return text
+
+
+def describe_gang_allocation(allocation: Allocation) -> str:
+    """Name the nodes of a gang's allocation."""
+    return _join(member.peer.peer for member in allocation.gang)
+
+
+def explain_unplaced_gang(
+    state: State,
+    needs: Needs,
+    permanent_obstacle: Callable[[Peer], Obstacle | None],
+    current_obstacle: Callable[[Peer], Obstacle | None],
+) -> tuple[str, list[Obstacle]]:
+    """Describe the gang network that is closest to fitting a gang, and the obstacles on its nodes.
+
+    The two functions return why a node could not run a member even if idle, and why it cannot run one now.
+    """
+    pools: dict[Pool, list[Peer]] = defaultdict(list)
+    for peer in state.peers.values():
+        for pool, pool_peer in node_pools(peer, needs):
+            pools[pool].append(pool_peer)
+    if not pools:
+        text = (
+            f"the item needs {needs.nodes} nodes on one gang network, but no node has one; "
+            "set gang_network and gang_interface on nodes that share a private network"
+        )
+        return text, [Obstacle("gang_network", text)]
+    suitable = {pool: [peer for peer in peers if not permanent_obstacle(peer)] for pool, peers in pools.items()}
+    busy = {pool: list(filter(None, map(current_obstacle, peers))) for pool, peers in suitable.items()}
+    free_counts = {pool: len(suitable[pool]) - len(busy[pool]) for pool in pools}
+    pool = max(sorted(pools), key=lambda pool: (min(len(suitable[pool]), needs.nodes), free_counts[pool]))
+    name = f"{pool.network} ({pool.gpu_model})" if pool.gpu_model else pool.network
+    text = f"the item needs {needs.nodes} nodes on one gang network, and the closest is {name}"
+    if len(suitable[pool]) < needs.nodes:
+        shortage = f"only {len(suitable[pool])} of its nodes could run the item; add nodes or change the item's needs"
+        return text, [Obstacle("gang_size", shortage), *filter(None, map(permanent_obstacle, pools[pool]))]
+    waits_for_turn = [Obstacle("turn", "other items are scheduled first")]
+    return f"{text} with {free_counts[pool]} free", busy[pool] or waits_for_turn
+
+
+def _member_name(member: Job) -> str:
+    return f"rank {member.rank} on {member.peer}"
+
+
+def _join(names: Iterable[str]) -> str:
+    listed = list(names)
+    return ", ".join(listed[:MAX_NAMED]) + (f" and {len(listed) - MAX_NAMED} more" if len(listed) > MAX_NAMED else "")

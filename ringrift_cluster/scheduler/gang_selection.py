@@ -1,0 +1,88 @@
+"""Selects the nodes of a gang: a work item that runs on several nodes at the same time.
+
+The members must come from one pool, which is a gang network together with a GPU model. Each node is ranked as it would
+be for a job of its own, and the pool whose worst member ranks best wins. If members must wait for running jobs, the
+allocation is a reservation. Only one gang per network holds a reservation, so two gangs never wait for each other.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from heapq import nsmallest
+from operator import attrgetter
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ringrift_cluster.scheduler.node_selection import Allocation, D, NodeOffer, NodeRank, OfferCache, rank_node
+from statemachine.commands import Command
+from statemachine.commands.gangs import MemberPlacement, PlaceGang
+from statemachine.commands.work import PlaceWork
+from statemachine.schema.peers import Peer
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.types import Needs
+from statemachine.work.gang_members import gang_network
+
+
+class Pool(NamedTuple):
+    """A gang network and a GPU model. The model is empty for a gang that needs no GPU."""
+
+    network: str
+    gpu_model: str
+
+
+class _Candidate(NamedTuple):
+    #: Nodes on which the item has already failed come last.
+    sort_key: tuple[bool, NodeRank]
+    peer: Peer
+    offer: NodeOffer
+
+
+def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
+    """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
+    if not (network := gang_network(peer)):
+        return
+    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus) if needs.gpus else {}
+    if len(models) < 2:
+        yield Pool(network, next(iter(models), "")), peer
+        return
+    for model in models:
+        gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)
+        yield Pool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
+
+
+def best_allocation(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
+    """Return the best allocation for a work item on one node or on several, or None if there is none."""
+    needs = state.resource_needs(item.spec)
+    if needs.nodes == 1:
+        return offers.best(state, demand, item)
+    candidates: dict[Pool, list[_Candidate]] = defaultdict(list)
+    for name, peer in offers.peers.items():
+        for pool, pool_peer in node_pools(peer, needs):
+            jobs = offers.jobs(name)
+            offer = offers.look(state, demand, pool_peer, jobs)
+            if offer is not None and not (offer.jobs and pool.network in offers.reserved_networks):
+                sort_key = name in item.failed_on, rank_node(state, peer, jobs, offer)
+                candidates[pool].append(_Candidate(sort_key, peer, offer))
+    gangs = {
+        pool: nsmallest(needs.nodes, nodes, key=attrgetter("sort_key"))
+        for pool, nodes in candidates.items()
+        if len(nodes) >= needs.nodes
+    }
+    if not gangs:
+        return None
+    pool = min(gangs, key=lambda pool: (gangs[pool][-1].sort_key, pool))
+    reason = f"network={pool.network} power={-sum(member.offer.cost[-1] for member in gangs[pool])}"
+    members = tuple(Allocation(member.peer, member.offer.gpus, member.offer.jobs, reason) for member in gangs[pool])
+    awaited_jobs = tuple(job for member in members for job in member.jobs)
+    return Allocation(members[0].peer, members[0].gpus, awaited_jobs, reason, gang=members)
+
+
+def placement_command(item: Work, allocation: Allocation) -> Command:
+    """Return the command that starts a work item on an allocation whose resources are free."""
+    if allocation.gang:
+        members = (MemberPlacement(part.peer.peer, part.peer.incarnation, part.gpus) for part in allocation.gang)
+        return PlaceGang(item.work, tuple(members), allocation.reason)
+    return PlaceWork(item.work, allocation.peer.peer, allocation.peer.incarnation, allocation.gpus, allocation.reason)
