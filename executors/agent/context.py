@@ -131,6 +131,9 @@ class AgentOptions:
     #: Number of cores that jobs may not use, so that jobs cannot delay a voter's own work.
     reserve_cpus: int = 0
     labels: tuple[str, ...] = ()
+    #: The private network on which the node can join gangs, and its network interface. Empty if it joins none.
+    gang_network: str = ""
+    gang_interface: str = ""
     #: Whether the node's disk may disappear at any time.
     ephemeral: bool = False
     #: Wall-clock time from which the node accepts no new jobs because its time limit is near. 0 means no limit.

@@ -18,12 +18,14 @@ from executors.agent.context import AgentContext
 from executors.jobs.job_dir import delete_stale_checkpoints
 from executors.jobs.logs import JobLogReader
 from executors.machine import host
+from executors.machine.gang_network import interface_address
 from executors.machine.gpu import health
 from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, devices_to_blame
 from executors.machine.gpu.nvml import GpuReading, GpuScanResult, Scanner
 from statemachine.commands.peers import DrainGpu
 from statemachine.replica import ReplicaError
 from statemachine.types import Gpu, MachineLoad, PeerFacts
+from statemachine.work.gang_members import NETWORK_LABEL
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +60,7 @@ class NodeFactsCollector:
         self._context = context
         self._gpus = gpus
         self._low_disk = ""
+        self._has_gang_address = True
         self._base = PeerFacts()
         self._scan = GpuScanResult()
         self._scanned_s = 0.0
@@ -142,7 +145,22 @@ class NodeFactsCollector:
             cuda=self._scan.cuda,
             disk_free_bytes=self._disk_free_bytes,
             not_ready=not_ready,
+            labels=(*self._base.labels, *self._gang_labels()),
         )
+
+    def _gang_labels(self) -> tuple[str, ...]:
+        """Announce the gang network only while its interface has an address. An overlay network may come up late."""
+        options = self._context.options
+        if not options.gang_network:
+            return ()
+        had_address, self._has_gang_address = self._has_gang_address, bool(interface_address(options.gang_interface))
+        if had_address and not self._has_gang_address:
+            log.warning(
+                "event=gang_interface_down interface=%s detail=%s",
+                options.gang_interface,
+                "the interface is missing or has no IPv4 address, so the node joins no gangs; check gang_interface",
+            )
+        return (NETWORK_LABEL + options.gang_network,) if self._has_gang_address else ()
 
     def _measure_load(self) -> None:
         """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""

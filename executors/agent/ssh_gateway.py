@@ -279,6 +279,7 @@ class Gateway:
                 self._options,
                 cpu_slots=setting.slots,
                 labels=(SSH, *setting.labels),
+                gang_network="",
                 reserve_cpus=0,
                 gpu_grant=GpuAllowlist(),
                 notice=PreemptionNoticePoller(),

@@ -63,4 +63,6 @@ def job_environment(
         "RINGRIFT_FENCE": str(job.fence),
         "CUDA_VISIBLE_DEVICES": ",".join(job.gpus),
     }
+    if job.gang:
+        env |= {"MASTER_ADDR": job.gang.address, "MASTER_PORT": str(job.gang.port), "NODE_RANK": str(job.gang.rank)}
     return env

@@ -140,6 +140,7 @@ class JobDir:
             "seed": templates.seed_for_work(job.work),
             "gpus": list(job.gpus),
             "cpu_slots": job.needs.cpu_slots,
+            **templates.launcher_values(job, program.folder),
         }
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
         return templates.JobPaths(program.folder, program.python, inputs, lists)
@@ -273,6 +274,12 @@ class CheckpointDirectory:
     def is_based_on(self, digest: str) -> bool:
         """Return whether the directory is based on the archive `digest` and is at least as new."""
         return checkpoint_archive.is_directory_up_to_date(self.path, digest)
+
+    def discard(self) -> None:
+        """Delete the directory, if it exists. Raises OSError."""
+        remove_tree(self.path)
+        if self.path.exists():
+            raise OSError(f"cannot delete the checkpoint of an earlier attempt in {self.path}")
 
     def saved(self, digest: str) -> None:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""

@@ -30,6 +30,11 @@ BUILT_IN = (
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus", "job_dir", "out"),
     *("tree", "home", "tmp", "checkpoint", "python", "adapters"),
 )
+#: Placeholders for launchers such as torchrun. A template default overrides them, unlike those in `BUILT_IN`, because
+#: templates have their own parameters with names such as `nodes` and `rank`.
+LAUNCHER = ("nodes", "rank", "gpu_count", "nproc", "master_addr", "master_port")
+#: The rendezvous ports of single-node jobs. They lie below the range from which Linux assigns outgoing ports.
+SINGLE_NODE_PORTS = range(20_000, 30_000)
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -65,6 +70,17 @@ class JobPaths:
 def seed_for_work(work: str) -> int:
     """Derive a seed in 0..2**31-1 from a work item ID. All jobs of the item get the same seed."""
     return int.from_bytes(hashlib.sha256(work.encode()).digest()[:4], "big") & 0x7FFFFFFF
+
+
+def launcher_values(job: Job, job_dir: Path) -> dict[str, int | str]:
+    """Return the values of the `LAUNCHER` placeholders. A job without a gang is rank 0 of one node, on loopback."""
+    if job.gang:
+        nodes, address, port = job.needs.nodes, job.gang.address, job.gang.port
+    else:
+        # The fence separates the jobs of one node, and the directory separates several nodes on one machine.
+        offset = seed_for_work(str(job_dir.parent)) + job.fence
+        nodes, address, port = 1, "127.0.0.1", SINGLE_NODE_PORTS[offset % len(SINGLE_NODE_PORTS)]
+    return dict(zip(LAUNCHER, (nodes, job.rank, len(job.gpus), len(job.gpus) or 1, address, port), strict=True))
 
 
 def parse_config_key(config: str) -> dict[str, str]:
@@ -116,7 +132,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
         *(() if template.private else ("home", "tmp")),
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
-    available = {*BUILT_IN} - unavailable | {*work.params, *inputs, *template.defaults}
+    available = {*BUILT_IN, *LAUNCHER} - unavailable | {*work.params, *inputs, *template.defaults}
     available |= {"state"} if template.state else set()
     if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
         return []
@@ -278,9 +294,11 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
             return params[name]
         if name in paths.inputs:
             return str(paths.inputs[name])
+        if name in LAUNCHER and name not in template.defaults:
+            return str(launcher_values(job, paths.job_dir)[name])
         return built_in.get(name, template.defaults.get(name))
 
-    available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN)
+    available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN, *LAUNCHER)
 
     def fill(place: str, text: str) -> str:
         filled = _substitute_placeholders(place, text, value, available_names)

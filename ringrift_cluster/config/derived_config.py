@@ -48,7 +48,7 @@ from ringrift_cluster.config.members import (
     readable_by_others,
     voter_count_warning,
 )
-from ringrift_cluster.config.node_settings import Role, Settings
+from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.config.shell_fallbacks import FromShell, resolve_shell_fallbacks
 from ringrift_cluster.security.secret_text import clean_secret
@@ -191,6 +191,7 @@ def resolve_node_config(
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
         raise _data_dir_conflict(settings, stored_id, settings.node_id)
+    _check_gang_settings(settings)
     members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
     configured_host, configured_port = _advertised_address(settings)
@@ -265,6 +266,16 @@ def resolve_node_config(
 
 
 # Finding this node's entry in the voter list, and its advertised address
+
+
+def _check_gang_settings(settings: Settings) -> None:
+    # The interface is never guessed, because a wrong guess could put unauthenticated traffic on a public network.
+    if bool(settings.gang_network) != bool(settings.gang_interface):
+        raise SettingsError(
+            "Set both --gang-network and --gang-interface (the interface of that private network), or neither."
+        )
+    if settings.gang_network and len(settings.labels) >= MAX_LABELS:
+        raise SettingsError(f"A node with --gang-network can have at most {MAX_LABELS - 1} labels; remove one.")
 
 
 def _advertised_address(settings: Settings) -> tuple[str | None, int | None]:

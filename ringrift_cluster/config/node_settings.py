@@ -35,6 +35,7 @@ from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.config.setting_values import AbsolutePath, Bytes, Seconds, Time
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.schema.artifacts import STORE
+from statemachine.work.gang_members import NETWORK_LABEL
 
 #: Maximum number and length of a node's labels. The cluster state allows one more label, for the object store.
 MAX_LABELS, MAX_LABEL_CHARS = 31, 256
@@ -194,6 +195,12 @@ class Settings(BaseSettings):
     labels: Annotated[tuple[str, ...], NoDecode] = Field(
         (), description="Comma-separated node labels that work items can require."
     )
+    gang_network: str = Field(
+        "",
+        description="Name of a private network on which this node can reach all nodes with the same name, on every "
+        "port. Only such nodes run jobs that need several nodes. That traffic is not authenticated or encrypted.",
+    )
+    gang_interface: str = Field("", description="Network interface of --gang-network, such as eth0.")
     store_bytes: Bytes = Field(
         ByteSize(0),
         validate_default=True,
@@ -338,6 +345,8 @@ class Settings(BaseSettings):
         for label in value:
             if label.startswith(STORE):
                 raise ValueError(f"the label {label!r} is reserved for nodes with an object store; use --object-store")
+            if label.startswith(NETWORK_LABEL):
+                raise ValueError(f"the label {label!r} is reserved for nodes that join gangs; use --gang-network")
             if len(label) > MAX_LABEL_CHARS:
                 raise ValueError(
                     f"the label {label[:20]!r}... has {len(label)} characters; the maximum is {MAX_LABEL_CHARS}"
@@ -345,6 +354,13 @@ class Settings(BaseSettings):
         if len(value) > MAX_LABELS:
             raise ValueError(f"a node can have at most {MAX_LABELS} labels, got {len(value)}")
         return value
+
+    @field_validator("gang_network", "gang_interface")
+    @classmethod
+    def _validate_gang_name(cls, value: str) -> str:
+        if not re.fullmatch(r"[A-Za-z0-9._:@-]{0,64}", value.strip()):
+            raise ValueError("must be one name of at most 64 letters, digits and ._:@-")
+        return value.strip()
 
     @field_validator("server_names")
     @classmethod

@@ -293,6 +293,8 @@ def _agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         notice_every_s=config.notice_every_s,
         disk_floor=FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * host.GIB)),
         labels=config.labels,
+        gang_network=config.gang_network,
+        gang_interface=config.gang_interface,
         ephemeral=config.ephemeral,
         last_start_ms=last_job_start_ms(config, time.time()),
         transfer_bytes_per_s=config.transfer_bytes_per_s,

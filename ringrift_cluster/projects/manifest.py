@@ -217,7 +217,8 @@ def _check_placeholders(stage: ProjectStage, input_name: str, provided: Collecti
     available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
     available |= {*provided, *filter(None, [input_name])}
     placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)} - {
-        *templates.BUILT_IN
+        *templates.BUILT_IN,
+        *templates.LAUNCHER,
     }
     for name in sorted(placeholders - available):
         if input_name not in available or not (input_name.startswith(name) or name.startswith(f"{input_name}-")):
@@ -233,7 +234,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         stage.name: {
             "template": stage.template,
             "params": stage.params,
-            "needs": None if project.gpus else Needs(),
+            "needs": None if project.gpus else Needs(nodes=(stage.program.needs or Needs()).nodes),
         }
         for stage in project.stages
     }

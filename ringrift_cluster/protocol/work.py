@@ -164,6 +164,8 @@ class WorkView(Struct, frozen=True):
     derivation: Derivation | None = None
     #: The short display names of the models in this response, by digest.
     names: dict[str, str] = {}
+    #: If the latest job belongs to a gang, the jobs of all its members in rank order. `jobs` lists only rank 0.
+    members: list[Job] = []
 
 
 class QueueStatus(Struct, frozen=True):

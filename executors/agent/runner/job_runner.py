@@ -26,6 +26,7 @@ from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.runner.restart_policy import with_restart_count
 from executors.agent.runner.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
+from executors.agent.runner.steps.gang import apply_member_outcome, discard_local_checkpoint, wait_at_barrier
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.losses import record_losses
 from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
@@ -72,7 +73,9 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     fetch_inputs,
     prepare_project,
     prepare_players,
+    discard_local_checkpoint,
     restore_checkpoint,
+    wait_at_barrier,
     confirm_restart,
     create_job_dir,
 )
@@ -81,6 +84,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     collect_job_outputs,
     record_losses,
     set_job_outcome,
+    apply_member_outcome,
     schedule_local_restart,
     save_after_failure,
     reject_duplicate_games,
@@ -116,7 +120,7 @@ class JobRunner:
         """Switch to the job directory of the latest start. Each restart has its own directory."""
         self.folder = JobDir(self.context.data_dir, *self.key, self.job.work, self.restarts.begun)
         self.progress = JobProgressTracker(self.folder, self.assignment.template)
-        self.losses = LossRecorder.of(self.context.data_dir, self.folder, self.assignment)
+        self.losses = None if self.job.rank else LossRecorder.of(self.context.data_dir, self.folder, self.assignment)
 
     @classmethod
     async def adopt(cls, context: AgentContext, record: JobRecord) -> JobRunner | None:
@@ -342,18 +346,19 @@ class JobRunner:
                 await self.close(self._failure_report(failure))
                 return
             published = _is_result_accepted(command, result)
+            succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
             if published:
                 context.completed += 1
                 context.made(outputs)
         if isinstance(result, Rejected):
             log.warning("event=report_refused job=%s code=%s detail=%s", self.job.job, result.code, result.detail)
-        self.error_class = "" if published else "unknown"
+        self.error_class = "" if succeeded else "unknown"
         if isinstance(command, FailJob):
             self.error_class = command.error_class
             self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
             context.failed += command.error_class != "stopped"
         context.note(context.state_db.mark_job_reported, self.key)
-        await context.driver.clear(self.folder, checkpoint=self.job.work if published else "")
+        await context.driver.clear(self.folder, checkpoint=self.job.work if published or self.job.rank else "")
         self.phase = LocalJobPhase.REPORTED
         context.wake()
 

@@ -52,6 +52,7 @@ from statemachine.errors import Code, Rejected
 from statemachine.models import lineage
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
+from statemachine.work import gang_members
 
 router = APIRouter(tags=["work"], route_class=ApiRoute)
 
@@ -197,7 +198,8 @@ def pending(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
 
 def items_with_active_jobs(state: State) -> Iterator[Work]:
     """Return the work items that have an active job."""
-    items = (state.work[state.jobs[job].work] for job_ids in state.index.live_jobs.values() for job in job_ids)
+    names = dict.fromkeys(state.jobs[job].work for job_ids in state.index.live_jobs.values() for job in job_ids)
+    items = (state.work[name] for name in names)
     return (item for item in items if item.status in LIVE_WORK)
 
 
@@ -262,6 +264,6 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
         [item.reproduces.model] if item.reproduces else []
     )
     names = short_names(state, digests, derivation)
-    return WorkView(
-        item, SchedulingExplainer(state).explain_item(item), state.jobs.get(item.job), jobs, derivation, names
-    )
+    members = gang_members.members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
+    why = SchedulingExplainer(state).explain_item(item)
+    return WorkView(item, why, state.jobs.get(item.job), jobs, derivation, names, members)

@@ -20,6 +20,7 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobView
 from statemachine.schema.jobs import Job
+from statemachine.work.gang_members import member_job_id
 
 app = Group(help="List and inspect jobs. A job is one execution of a work item; `work cancel` stops it.")
 
@@ -91,6 +92,15 @@ def _resolve_job_id(client: Client, name: str) -> str:
     return item.jobs[0].job
 
 
+def _resolve_member_id(client: Client, job_id: str, rank: int) -> str:
+    """Return the job with the given rank in the gang of `job_id`. Exit if there is no such rank."""
+    job = client.job(job_id).job
+    if rank >= job.needs.nodes:
+        ranks = f"its ranks are 0 to {job.needs.nodes - 1}" if job.gang else "it runs on one node"
+        raise fail(f"{job.job} has no rank {rank}; {ranks}.", EXIT_NOT_FOUND)
+    return member_job_id(job.gang.first_job if job.gang else job.job, rank)
+
+
 def logs(
     call: CliContext,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
@@ -99,12 +109,17 @@ def logs(
     ] = False,
     tail: Annotated[int, Option(help="Number of lines to print from the end of the log.", min=0, max=100_000)] = 200,
     stream: Annotated[str, Option(help="Print only this stream: stdout, stderr or shim.")] = "",
+    rank: Annotated[
+        int | None, Option(help="For an item that runs on several nodes, the node rank whose log to print.", min=0)
+    ] = None,
 ) -> None:
     """Print the log of a job.
 
     The job's stdout goes to standard output. On a terminal, or if the job failed, its stderr goes to standard error.
     """
     job_id = _resolve_job_id(call.client, job_id)
+    if rank is not None:
+        job_id = _resolve_member_id(call.client, job_id, rank)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _on_terminal()
     with _stream_stderr_in_background(call, job_id, enabled=follow_both):

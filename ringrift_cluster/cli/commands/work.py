@@ -62,7 +62,12 @@ def add(
             "or NAME=ITEM:OUTPUT (an output of another work item).",
         ),
     ] = None,
-    needs: Annotated[str, Option(help="Resource requirements, such as gpus=1,vram_bytes=8GiB,labels=fast.")] = "",
+    needs: Annotated[
+        str,
+        Option(
+            help="Resource requirements per node, such as gpus=1,vram_bytes=8GiB,labels=fast. nodes=2 uses two nodes."
+        ),
+    ] = "",
     depends_on: Annotated[list[str] | None, Option(help="Work items that must complete first.")] = None,
     priority: Annotated[int, Option(help="Items with a higher priority run first.", min=0, max=1000)] = 50,
     work_id: Annotated[
@@ -231,6 +236,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
     yield f"{row.spec.work}: {row.status}{ended}" + (f" - {first}" if first != f"it is {row.status}" else "")
     yield from more
     spec = row.spec
+    log_options = "[--stream stderr] [--rank N]" if value.members else "[--stream stderr]"
     lines = {
         "type": spec.work_type,
         "config": spec.config,
@@ -251,15 +257,17 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
             if value.derivation
             else {}
         ),
-        "logs": f"ringrift-node logs {row.spec.work}.{row.grants} [--stream stderr]" if row.grants else "",
+        "logs": f"ringrift-node logs {row.spec.work}.{row.grants} {log_options}" if row.grants else "",
     }
     for name, text in lines.items():
         if text:
             yield f"  {name:<10} {text}"
-    if value.job is not None:
-        yield jobs_table([value.job], clock_ms)
-    if value.jobs and "\n" in (error := value.jobs[0].error.rstrip()):
-        yield f"\nerror of {value.jobs[0].job}:\n{error}"
+    if value.members or value.job is not None:
+        yield jobs_table(value.members or filter(None, [value.job]), clock_ms)
+    failed_members = [member for member in value.members if member.gang and member.gang.failure]
+    for job in failed_members or value.jobs[:1]:
+        if "\n" in (error := job.error.rstrip()):
+            yield f"\nerror of {job.job}:\n{error}"
 
 
 def _reproduction_text(value: WorkView) -> str:

@@ -61,7 +61,7 @@ class CheckpointReplicator:
     @property
     def _interval_s(self) -> float:
         """The checkpoint interval in seconds, or 0 if replication is disabled."""
-        enabled = self._context.feature_level >= checkpoints.REPLICATION_LEVEL
+        enabled = self._context.feature_level >= checkpoints.REPLICATION_LEVEL and not self._runner.job.rank
         return self._context.timing.checkpoint_ms / 1000 if enabled else 0.0
 
     async def run(self) -> None:

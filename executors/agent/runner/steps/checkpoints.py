@@ -78,7 +78,7 @@ async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput)
 
 
 async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
-    if end.failure is not None:
+    if end.failure is not None and not runner.job.rank:
         await save_checkpoint(runner)
 
 

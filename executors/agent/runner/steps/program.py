@@ -15,6 +15,7 @@ from executors.agent.runner.steps.step import JobContext, JobStartError, Prepare
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
+from executors.machine.gang_network import interface_variables
 from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
@@ -66,7 +67,8 @@ def _write_job_description(runner: JobContext, template: Template, start: Prepar
     context, assignment = runner.context, runner.assignment
     program = context.driver.program_context(runner.folder)
     paths = runner.folder.prepare(assignment, start.files, template, program)
-    order = templates.render(template, assignment.work.spec, runner.job, paths, program.environ)
+    gang_variables = interface_variables(context.options.gang_interface) if runner.job.gang else {}
+    order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
     return replace(
         order,
         cpus=context.cpus,

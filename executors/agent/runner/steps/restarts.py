@@ -43,7 +43,8 @@ _encode = msgspec.msgpack.Encoder().encode
 async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     """Schedule a restart of the failed process on this node, if the template and the cluster allow it."""
     template = runner.assignment.template
-    policy = template.restart if template else None
+    # A member of a gang cannot rejoin the others, so the cluster restarts the whole gang.
+    policy = template.restart if template and not runner.job.gang else None
     if end.failure is None or not end.collected or policy is None:
         return
     context, path, failure, restarts = runner.context, runner.folder.path, end.failure, runner.restarts

@@ -13,6 +13,7 @@ from msgspec import structs
 
 from executors.agent.artifacts.durable_copies import stage_outputs
 from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
+from executors.agent.runner.steps.gang import without_result_rules
 from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.game_records import duplicates, importer
@@ -61,6 +62,8 @@ def determine_outcome(runner: JobContext) -> Success | Failure:
     """Determine a job's outcome from its exit status, its result and its template's requirements. Blocking."""
     template, context = runner.assignment.template, runner.context
     assert template is not None  # A job cannot start without a template.
+    if runner.job.rank:
+        template = without_result_rules(template)
     run_result_command = partial(context.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(context.notice)
     return job_results.determine_job_outcome(

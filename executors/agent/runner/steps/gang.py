@@ -1,0 +1,89 @@
+"""Steps for a member of a gang, which runs one work item on several nodes. They do nothing for other jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+
+from msgspec.structs import replace
+
+from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, PreparedJob
+from executors.machine.gang_network import interface_address
+from executors.results.outcome import Failure, Success
+from statemachine.commands.gangs import ReportMemberReady
+from statemachine.errors import Rejected
+from statemachine.replica import ReplicaError
+from statemachine.schema.jobs import Desired, Job
+from statemachine.settings.templates import Template
+
+#: Minimum pause between two checks of the start barrier. On a busy cluster, every Raft log entry would trigger one.
+MIN_PAUSE_S = 0.05
+
+
+async def discard_local_checkpoint(runner: JobContext, start: PreparedJob) -> None:
+    """Delete checkpoint files that an earlier attempt left on this node, so that all members resume from the same ones.
+
+    Rank 0 may have saved files that it could not register, and the other ranks' files are never registered.
+    """
+    if runner.job.gang:
+        await runner.context.run_in_disk_pool(runner.checkpoint.discard)
+
+
+async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
+    """Report that this member is prepared, and wait for the others. The job then has the rendezvous address."""
+    if not runner.job.gang:
+        return
+    context, checkpoint = runner.context, runner.assignment.checkpoint
+    interface = context.options.gang_interface
+    address = await context.run_in_disk_pool(interface_address, interface)
+    if not address:
+        raise JobStartError("infrastructure", f"the node's gang_interface {interface!r} has no IPv4 address")
+    command = ReportMemberReady(*runner.key, checkpoint.digest if checkpoint else "")
+    # The socket keeps the port free until the barrier opens. It never accepts a connection.
+    with socket.socket() as port_holder:
+        if not runner.job.rank:
+            try:
+                port_holder.bind((address, 0))
+            except OSError as error:
+                raise JobStartError("infrastructure", f"cannot reserve a port on {address}: {error}") from error
+            command = replace(command, address=address, port=port_holder.getsockname()[1])
+        response = await runner.orders.await_interruptible_step(runner.report(command))
+        runner.orders.check()
+        if isinstance(response, Rejected):
+            raise JobStartError("infrastructure", f"cannot join the start barrier: {response.detail}")
+        runner.job = await runner.orders.await_interruptible_step(_wait_for_other_members(runner))
+    runner.assignment = replace(runner.assignment, job=runner.job)
+
+
+async def _wait_for_other_members(runner: JobContext) -> Job:
+    """Return this member's row once the barrier is open. If the gang is stopped, the agent interrupts the wait."""
+    context, name = runner.context, runner.job.job
+    while True:
+        with contextlib.suppress(ReplicaError):
+            view = await context.replica.read(lambda state: state.jobs.get(name))
+            job = view.value
+            if job is not None and job.gang and job.gang.may_start and job.desired is Desired.RUN:
+                return job
+            await context.replica.wait_for(view.index + 1, context.options.tick_s)
+        await asyncio.sleep(MIN_PAUSE_S)
+
+
+def without_result_rules(template: Template) -> Template:
+    """Return the template for a rank other than 0, from which no outputs are collected."""
+    return replace(template, outputs=(), summary="", result=())
+
+
+async def apply_member_outcome(runner: JobContext, end: JobOutcome) -> None:
+    """Turn a partial result into a stop, so that the gang resumes from its checkpoint. Only rank 0 needs a result."""
+    if not runner.job.gang:
+        return
+    if end.success is not None and end.success.stopped:
+        end.failed(Failure("stopped", "the job was stopped before it finished", end.success.exit_code))
+    elif runner.job.rank and (end.failure is None or _is_missing_result(end.failure)):
+        end.success, end.failure = Success({}, {}, (), None, stopped=False, exit_code=0), None
+
+
+def _is_missing_result(failure: Failure) -> bool:
+    """Return whether the program exited with code 0 and failed only because it left no valid result."""
+    return failure.error_class == "no_output" and not failure.exit_code

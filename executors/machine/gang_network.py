@@ -1,0 +1,18 @@
+"""Finds this machine's address on its gang network."""
+
+from __future__ import annotations
+
+import socket
+
+import psutil
+
+
+def interface_address(interface: str) -> str:
+    """Return the first IPv4 address of a network interface, or an empty string if it has none or does not exist."""
+    addresses = psutil.net_if_addrs().get(interface, ())
+    return next((address.address for address in addresses if address.family == socket.AF_INET), "")
+
+
+def interface_variables(interface: str) -> dict[str, str]:
+    """Return the variables that keep Gloo and NCCL on one interface. Without `=`, NCCL would match a name prefix."""
+    return {"GLOO_SOCKET_IFNAME": interface, "NCCL_SOCKET_IFNAME": f"={interface}"}

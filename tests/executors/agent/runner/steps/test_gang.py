@@ -1,0 +1,148 @@
+"""The agents of a gang's members: the start barrier, the rendezvous values, results and checkpoints."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import psutil
+import pytest
+
+from executors.agent.context import AgentOptions
+from executors.machine.gang_network import interface_address
+from executors.storage.store import BlobStore
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gangs import MemberPlacement, PlaceGang
+from statemachine.commands.work import CancelWork
+from statemachine.settings.templates import Restart, Template
+from statemachine.types import Needs
+from statemachine.work.gang_members import gang_network
+from tests.executors.agents import OPTIONS, Node, node, program, run
+from tests.executors.memory import QUICK, MemoryCluster, eventually
+
+LOOPBACK = next(name for name in psutil.net_if_addrs() if interface_address(name) == "127.0.0.1")
+MEMBER: AgentOptions = replace(OPTIONS, feature_level=4, gang_network="test", gang_interface=LOOPBACK)
+#: Rank 1 sends its environment to rank 0, which reports it as the result.
+MEETS = """
+import json, os, socket, time
+address = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
+if os.environ["NODE_RANK"] == "0":
+    message = socket.create_server(address).accept()[0].makefile().read()
+    json.dump({"metrics": {"peer": message}}, open("result.json", "w"))
+else:
+    while (connection := socket.socket()).connect_ex(address): time.sleep(0.02)
+    connection.sendall((os.environ["GLOO_SOCKET_IFNAME"] + " " + os.environ["PLACE"]).encode())
+"""
+#: In the first attempt, both ranks write checkpoint files. Rank 1 then fails, and rank 0 reports a partial result.
+RESUMES = """
+import json, os, signal, sys, time
+rank, files = os.environ["NODE_RANK"], sorted(name for name in os.listdir("checkpoint") if name[0] != ".")
+if files:
+    json.dump({"metrics": {"files": " ".join(files)}}, open("result.json", "w"))
+    print("files", files, flush=True)
+    sys.exit(0)
+def stop(*_):
+    json.dump({"counts": {"steps": 1}, "stopped": True}, open("result.json", "w"))
+    sys.exit(0)
+signal.signal(15, stop)
+open("checkpoint/of-rank-" + rank, "w").write("x")
+print("up", flush=True)
+while not os.path.exists("fail"): time.sleep(0.02)
+sys.exit(1)
+"""
+
+
+@asynccontextmanager
+async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCluster, Node, Node]]:
+    """Start two agents on one gang network and queue the item `w`. They share a store, so they transfer no files."""
+    cluster, blobs = MemoryCluster(), BlobStore(folder / "artifacts")
+    cluster.must(RaiseFeatureLevel(4))
+    cluster.setting("timing", QUICK)
+    cluster.setting("template/t", template)
+    cluster.add("w", "t", needs=Needs(nodes=2))
+    nodes = [Node(cluster, folder / name, peer=name, options=MEMBER, blobs=blobs) for name in ("a", "b")]
+    try:
+        for member in nodes:
+            await member.joined()
+        yield cluster, nodes[0], nodes[1]
+    finally:
+        await asyncio.gather(*(member.agent.stop(stop_jobs=True) for member in nodes))
+        await asyncio.gather(*(member.task for member in nodes), return_exceptions=True)
+
+
+def place(cluster: MemoryCluster, *peers: str) -> None:
+    cluster.must(PlaceGang("w", tuple(MemberPlacement(peer, cluster.state.peers[peer].incarnation) for peer in peers)))
+
+
+async def rank_0_is_ready(cluster: MemoryCluster) -> None:
+    await eventually(lambda: (gang := cluster.state.jobs["w.1"].gang) and gang.ready)
+
+
+def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path) -> None:
+    async def test() -> None:
+        template = program(MEETS, env={"PLACE": "{rank}/{nodes}"})
+        async with pair(tmp_path, template) as (cluster, first, second):
+            await second.crash()
+            place(cluster, "a", "b")
+            await rank_0_is_ready(cluster)
+            await first.crash()
+            assert not list((first.data_dir / "jobs").iterdir())
+            await first.again()
+            await second.again()
+            await eventually(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
+            work = cluster.work("w")
+            assert (work.status, work.grants, work.metrics["peer"]) == ("completed", 1, f"{LOOPBACK} 1/2")
+            assert json.loads((second.folder("w.1.r1") / "spec.json").read_text())["rank"] == 1
+
+    run(test)
+
+
+def test_a_member_at_the_barrier_is_released_when_the_item_is_cancelled(tmp_path: Path) -> None:
+    async def test() -> None:
+        async with pair(tmp_path, program(MEETS)) as (cluster, first, second):
+            await second.crash()
+            place(cluster, "a", "b")
+            await rank_0_is_ready(cluster)
+            cluster.must(CancelWork("w"))
+            await second.again()
+            await eventually(lambda: [job.actual for job in cluster.jobs_of("w")] == ["stopped", "stopped"])
+            assert first.agent.status().started == 0
+
+    run(test)
+
+
+def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -> None:
+    async def test() -> None:
+        template = program(RESUMES, restart=Restart(on=("user",), delay_ms=0))
+        async with pair(tmp_path, template) as (cluster, first, second):
+            for name in ("w", "another-item"):
+                (first.data_dir / "checkpoints" / name).mkdir(parents=True)
+                (first.data_dir / "checkpoints" / name / "stale").write_text("x")
+            place(cluster, "a", "b")
+            await first.says("w.1", "up")
+            await second.says("w.1.r1", "up")
+            (second.folder("w.1.r1") / "fail").touch()
+            await eventually(lambda: cluster.work("w").status == "pending")
+            assert (cluster.work("w").attempts, cluster.work("w").failed_on) == (1, ("b",))
+            await eventually(lambda: cluster.state.now_ms >= cluster.work("w").ready_at_ms)
+            place(cluster, "b", "a")
+            await eventually(lambda: cluster.work("w").status == "completed")
+            assert cluster.work("w").metrics["files"] == "of-rank-0"
+            assert (first.data_dir / "checkpoints/another-item/stale").exists()
+
+    run(test)
+
+
+@pytest.mark.parametrize(("interface", "network"), [(LOOPBACK, "test"), ("missing0", "")])
+def test_a_node_announces_its_network_only_if_the_interface_has_an_address(
+    tmp_path: Path, interface: str, network: str
+) -> None:
+    async def test() -> None:
+        async with node(tmp_path, options=replace(MEMBER, gang_interface=interface)) as member:
+            assert gang_network(member.cluster.state.peers["n1"]) == network
+
+    run(test)
