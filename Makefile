@@ -162,6 +162,9 @@ sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, 
 slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
 	tests/slurm/isolate.sh $(BIN)/python -m pytest -q --long slurm tests/slurm $(ARGS)
 
+gang: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
+	$(BIN)/python -m pytest -q --long gang tests/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
+
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 

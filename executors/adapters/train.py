@@ -9,6 +9,7 @@ periodic checkpoints, so this adapter deletes all but the last two to keep the d
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import runpy
 import sys
@@ -73,8 +74,10 @@ def main() -> None:
     checkpoint = find_resume_checkpoint(args.checkpoint_dir, arguments)
     resume = ["--resume", str(checkpoint)] if checkpoint else []
     sys.argv[1:] = ["--checkpoint-dir", str(args.checkpoint_dir), *arguments, *resume]
-    delete_averaging_files(args.checkpoint_dir)
-    threading.Thread(target=prune_periodically, args=(args.checkpoint_dir,), daemon=True).start()
+    # Under torchrun, the processes of one node share the directory.
+    if "--distributed" not in arguments or os.environ.get("LOCAL_RANK", "0") == "0":
+        delete_averaging_files(args.checkpoint_dir)
+        threading.Thread(target=prune_periodically, args=(args.checkpoint_dir,), daemon=True).start()
     runpy.run_module("app.training.train", run_name="__main__", alter_sys=True)
 
 

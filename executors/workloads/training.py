@@ -17,12 +17,11 @@ from torch import Tensor
 
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
-from executors.workloads import devices, games
+from executors.workloads import devices, distributed, games
 from executors.workloads.contract import (
     EXIT_OK,
     EXIT_STOPPED,
     Arguments,
-    Job,
     StopSignal,
     WorkloadError,
     real,
@@ -64,6 +63,7 @@ class Trainer:
         self.samples = 0
         self.optimizer = Optimizer(network.parameters(), network.kernels(), weight_decay=chosen.weight_decay)
         self.recent = torch.zeros(2)
+        self.group = distributed.SingleProcess()
 
     def advance(self) -> None:
         """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
@@ -71,7 +71,8 @@ class Trainer:
         if self.step % REVIVE_EVERY == 0 and self.step <= self.steps * 3 // 4:
             sample = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
             net.revive(self.network, sample, self.chosen.seed + self.step)
-        policy_loss, value_loss = losses(self.network, *batch)
+            self.group.copy_primary_weights(self.network)
+        policy_loss, value_loss = self.group.losses(losses, self.network, batch)
         torch.autograd.backward(policy_loss + self.chosen.value_weight * value_loss)
         progress = self.step / self.steps
         rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
@@ -104,6 +105,8 @@ class Trainer:
 
     def checkpoint(self, path: Path, purpose: str) -> None:
         """Save the state needed to resume training. ``purpose`` is a fingerprint of the arguments and inputs."""
+        if not self.group.is_primary:
+            return
         buffer = io.BytesIO()
         state = {
             "purpose": purpose,
@@ -212,6 +215,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     paths = [*args.data, *(_read_data_list(args.data_list) if args.data_list else [])]
     if not 0 < len(paths) <= MAX_SHARDS:
         arg_parser.error(f"expected 1 to {MAX_SHARDS} data files, got {len(paths)}")
+    if (exit_code := distributed.launch("executors.workloads.training", arguments)) is not None:
+        return exit_code
+    group = distributed.join(args.device)
     selected_device = devices.select(args.device)
     device = net.prepare(args.threads, selected_device.kind)
     game = games.load(args.config, args.openspiel)
@@ -223,7 +229,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     window = Window.load(game, paths, args.validation_share, device, args.policy_temperature)
     steps = args.steps or (args.epochs or 2) * window.steps_per_epoch(args.batch_size)
     trainer = Trainer(network.to(device).train(), window, args, steps)
-    job = Job.open(args.job_dir)
+    trainer.group = group
+    job = group.open_job(args.job_dir)
     job.total = {"steps": steps, "samples": steps * min(args.batch_size, len(window))}
     checkpoint_path = job.checkpoint / CHECKPOINT
     fingerprint = _training_fingerprint(args, net.encode(network, previous_steps, graph=False), len(window))
@@ -234,14 +241,18 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
             trainer.resume(state)
     job.progress(trainer.counts, trainer.metrics, force=True)
     while trainer.step < steps:
-        if stop.requested:
+        if group.should_stop(stop.requested):
             trainer.checkpoint(checkpoint_path, fingerprint)
             job.progress(trainer.counts, trainer.metrics, force=True)
+            group.leave()
             return EXIT_STOPPED
         trainer.advance()
         job.progress(trainer.counts, trainer.metrics)
         if trainer.step % args.checkpoint_steps == 0:
             trainer.checkpoint(checkpoint_path, fingerprint)
+    group.leave()
+    if not group.is_primary:
+        return EXIT_OK
     net.save(job.out / "model.pt", network, previous_steps + steps)
     metrics = {
         **trainer.metrics,

@@ -125,7 +125,7 @@ def test_export_result_lists_unusable_line_files(tmp_path: Path) -> None:
 
 
 def test_every_shipped_template_is_tried() -> None:
-    shown = {"show-games"}  # test_show_games.py
+    shown = {"show-games", "train-distributed"}  # test_show_games.py and tests/cluster/test_gangs.py
     assert {path.stem for path in TEMPLATES.glob("*.json")} == {name for name, *_ in WORKS} | shown
 
 

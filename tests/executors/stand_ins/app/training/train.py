@@ -12,7 +12,7 @@ made = parser(
     *("board-type", "num-players", "model-version", "epochs", "batch-size", "learning-rate", "save-path", "data-path"),
     *("init-weights", "checkpoint-dir", "max-data-age-hours", "resume", "seed", "outcome-weight-scale"),
     "checkpoint-interval",
-    flags=("allow-stale-data", "enable-outcome-weighted-policy"),
+    flags=("allow-stale-data", "enable-outcome-weighted-policy", "distributed"),
 )
 args = made.parse_args()
 board(args.board_type)
@@ -29,6 +29,13 @@ def emergency(number: int, _: object) -> None:
 signal.signal(signal.SIGTERM, emergency)
 if args.resume:
     print(f"resumed from {Path(args.resume).name}")
+if args.distributed:
+    import torch.distributed
+
+    torch.distributed.init_process_group("gloo")
+    torch.distributed.barrier()
+    if torch.distributed.get_rank():
+        sys.exit(0)
 Path(args.checkpoint_dir).mkdir(exist_ok=True)
 for epoch in range(1, int(args.epochs) + 1):
     print(f"Epoch [{epoch}/{args.epochs}], loss 0.71", flush=True)

@@ -1,0 +1,191 @@
+"""Data-parallel training on several GPUs or nodes, with `torchrun` and `DistributedDataParallel`.
+
+Every process builds the same batch and computes the gradients of its own part. Batch normalization uses the statistics
+of the whole batch. Any number of processes therefore computes the same model as one process, within rounding.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor, nn
+
+from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job, WorkloadError
+
+#: How long a process waits for the others before it fails. This detects a frozen process on a healthy node.
+COLLECTIVE_TIMEOUT = timedelta(minutes=10)
+
+#: Computes the mean policy loss and value loss of a network on the tensors of a batch.
+LossFunction = Callable[..., tuple[Tensor, Tensor]]
+
+
+def _is_under_torchrun() -> bool:
+    # RANK and WORLD_SIZE are no evidence, because a job may inherit them from the environment of its node.
+    return "TORCHELASTIC_RUN_ID" in os.environ
+
+
+def launch(module: str, arguments: Sequence[str]) -> int | None:
+    """Run a module under torchrun if the job has several GPUs or nodes, and return the exit code. Else return None."""
+    spec_path = os.environ.get("RINGRIFT_SPEC")
+    spec = json.loads(Path(spec_path).read_bytes()) if spec_path and not _is_under_torchrun() else {}
+    if spec.get("nodes", 1) * spec.get("nproc", 1) == 1:
+        return None
+    from torch.distributed import run
+    from torch.distributed.elastic.multiprocessing.api import SignalException
+    from torch.distributed.elastic.multiprocessing.errors import ChildFailedError
+
+    options = {
+        "nnodes": spec["nodes"],
+        "node-rank": spec["rank"],
+        "nproc-per-node": spec["nproc"],
+        "master-addr": spec["master_addr"],
+        "master-port": spec["master_port"],
+    }
+    try:
+        run.main([*(f"--{name}={value}" for name, value in options.items()), "--module", module, *arguments])
+    except SignalException:
+        return EXIT_STOPPED
+    except ChildFailedError as error:
+        # torchrun's report would hide the end of the worker's output, from which the agent classifies the failure.
+        rank, failure = error.get_first_failure()
+        print(f"The training process with rank {rank} exited with code {failure.exitcode}.", file=sys.stderr)
+        return 128 - failure.exitcode if failure.exitcode < 0 else failure.exitcode or EXIT_FAILED
+    return EXIT_OK
+
+
+class SingleProcess:
+    """The operations that training needs from a process group, for a process that trains alone."""
+
+    #: Whether this process writes the progress, the checkpoints and the result.
+    is_primary = True
+
+    def open_job(self, job_dir: Path | None) -> Job:
+        return Job.open(job_dir)
+
+    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+        """Return the losses of the whole batch. Their backward pass leaves the whole batch's gradients."""
+        return function(network, *batch)
+
+    def copy_primary_weights(self, network: nn.Module) -> None:
+        """Give every process the primary's weights, after a change that was not an optimizer step."""
+
+    def should_stop(self, requested: bool) -> bool:
+        """Return whether any process was asked to stop, so that all stop at the same step."""
+        return requested
+
+    def leave(self) -> None:
+        """End the communication with the other processes."""
+
+
+class _SilentJob(Job):
+    """The job of a process other than the primary, which may share its directory. It only reads the checkpoint."""
+
+    def progress(self, *args: Any, **options: Any) -> None:
+        pass
+
+
+class ProcessGroup(SingleProcess):
+    """One of the processes that torchrun started."""
+
+    def __init__(self, requested_device: str) -> None:
+        self._device = torch.device("cpu")
+        if requested_device != "cpu" and torch.cuda.is_available():
+            self._device = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
+            torch.cuda.set_device(self._device)
+        dist.init_process_group("nccl" if self._device.type == "cuda" else "gloo", timeout=COLLECTIVE_TIMEOUT)
+        self._rank, self._size = dist.get_rank(), dist.get_world_size()
+        self.is_primary = self._rank == 0
+        self._parallel: nn.Module | None = None
+
+    def open_job(self, job_dir: Path | None) -> Job:
+        if self.is_primary:
+            return Job.open(job_dir)
+        return _SilentJob(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
+
+    def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+        rows = len(batch[0])
+        if rows < self._size:
+            raise WorkloadError(f"A batch of {rows} cannot be split among {self._size} processes; raise --batch-size.")
+        if self._parallel is None:
+            self._parallel = nn.parallel.DistributedDataParallel(
+                network, broadcast_buffers=False, find_unused_parameters=True
+            )
+        part = [tensor[self._rank :: self._size] for tensor in batch]
+        norms = [module for module in network.modules() if isinstance(module, nn.BatchNorm2d)]
+        for norm in norms:
+            vars(norm)["forward"] = partial(_normalize_across_processes, norm)
+        try:
+            local_losses = torch.stack(function(self._parallel, *part))
+        finally:
+            for norm in norms:
+                del vars(norm)["forward"]
+        # DDP averages the gradients with equal weights, but the parts may differ in size.
+        weighted = local_losses * (len(part[0]) * self._size / rows)
+        mean = weighted.detach() / self._size
+        dist.all_reduce(mean)
+        policy_loss, value_loss = weighted + (mean - weighted.detach())
+        return policy_loss, value_loss
+
+    def copy_primary_weights(self, network: nn.Module) -> None:
+        for tensor in network.state_dict().values():
+            dist.broadcast(tensor, src=0)
+
+    def should_stop(self, requested: bool) -> bool:
+        requests = torch.tensor([int(requested)], device=self._device)
+        dist.all_reduce(requests)
+        return bool(requests)
+
+    def leave(self) -> None:
+        # No process may close its connections while another is still receiving its last message.
+        dist.barrier()
+        self._parallel = None
+        dist.destroy_process_group()
+
+
+def join(requested_device: str) -> SingleProcess:
+    """Connect to the other processes if torchrun started several. Call this before the first use of a GPU."""
+    is_distributed = _is_under_torchrun() and int(os.environ["WORLD_SIZE"]) > 1
+    return ProcessGroup(requested_device) if is_distributed else SingleProcess()
+
+
+class _SumAcrossProcesses(torch.autograd.Function):
+    """The sum of a tensor over all processes. Every process's loss depends on it, so its gradient is also a sum."""
+
+    @staticmethod
+    def forward(context: Any, tensor: Tensor) -> Tensor:
+        total = tensor.clone(memory_format=torch.contiguous_format)
+        dist.all_reduce(total)
+        return total
+
+    @staticmethod
+    def backward(context: Any, *gradients: Tensor) -> Tensor:
+        return _SumAcrossProcesses.forward(context, gradients[0])
+
+
+def _normalize_across_processes(norm: nn.BatchNorm2d, features: Tensor) -> Tensor:
+    """Apply batch normalization with the statistics of all processes. torch's SyncBatchNorm does not run on CPUs."""
+    local_variance, local_mean = (value.double() for value in torch.var_mean(features, (0, 2, 3), correction=0))
+    moments = torch.stack([torch.ones_like(local_mean), local_mean, local_variance + local_mean**2])
+    local_count = features.numel() // features.shape[1]
+    count, total, squares = _SumAcrossProcesses.apply(moments * local_count)  # type: ignore[no-untyped-call]
+    mean = total / count
+    variance = squares / count - mean**2
+    assert norm.running_mean is not None
+    assert norm.running_var is not None
+    assert norm.num_batches_tracked is not None
+    with torch.no_grad():
+        norm.running_mean.lerp_(mean.float(), norm.momentum or 0.0)
+        norm.running_var.lerp_((variance * count / (count - 1)).float(), norm.momentum or 0.0)
+        norm.num_batches_tracked.add_(1)
+    scale = norm.weight * torch.rsqrt(variance + norm.eps).float()
+    normalized: Tensor = (features - mean.float()[:, None, None]) * scale[:, None, None] + norm.bias[:, None, None]
+    return normalized

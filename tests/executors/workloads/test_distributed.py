@@ -1,0 +1,50 @@
+"""The built-in trainer with several processes on one node. `tests/cluster/test_gangs.py` uses two nodes."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+import torch
+
+from executors.workloads import distributed, games, selfplay, training
+from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal
+from executors.workloads.nn import net
+from tests.executors.workloads import programs
+from tests.support.cluster import free_ports
+
+
+def test_an_ordinary_job_trains_alone_whatever_variables_it_inherits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "spec.json").write_text('{"nodes": 1, "nproc": 1}')
+    monkeypatch.setenv("RINGRIFT_SPEC", str(tmp_path / "spec.json"))
+    monkeypatch.setenv("WORLD_SIZE", "8")
+    assert distributed.launch("executors.workloads.training", []) is None
+    assert type(distributed.join("cpu")) is distributed.SingleProcess
+
+
+@pytest.mark.long("gang")
+def test_two_processes_stop_together_and_resume_to_the_weights_of_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    game = ["--config", "connect4_2p"]
+    assert selfplay.main([*game, "--games=60", "--engine=heuristic", f"--job-dir={tmp_path}"], StopSignal()) == EXIT_OK
+    words = [*game, "--channels=8", "--batch-size=33", "--steps=60", f"--data={tmp_path / 'out/games-00000.npz'}"]
+    assert training.main([*words, f"--job-dir={tmp_path / 'alone'}"], StopSignal()) == EXIT_OK
+    spec = {"nodes": 1, "rank": 0, "nproc": 2, "master_addr": "127.0.0.1", "master_port": free_ports(1)[0]}
+    (tmp_path / "spec.json").write_text(json.dumps(spec))
+    monkeypatch.setenv("RINGRIFT_SPEC", str(tmp_path / "spec.json"))
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+    job_dir = tmp_path / "together"
+    process = programs.start(job_dir, "training", *words)
+    programs.wait_until(lambda: bool(programs.progress(job_dir)), process)
+    process.terminate()
+    assert programs.finish(process)[0] == EXIT_STOPPED
+    assert (job_dir / "checkpoint" / training.CHECKPOINT).exists()
+    exit_code, errors = programs.finish(programs.start(job_dir, "training", *words))
+    assert exit_code == EXIT_OK, errors
+    paths = (folder / "out/model.pt" for folder in (job_dir, tmp_path / "alone"))
+    together, alone = (net.load(path, games.load("connect4_2p"))[0].state_dict() for path in paths)
+    torch.testing.assert_close(together, alone, rtol=1e-3, atol=1e-3)
