@@ -58,6 +58,7 @@ nav:
       - training/import.md
       - training/download.md
       - training/replay-buffer.md
+      - training/distributed.md
       - training/loss-curves.md
       - training/promote-models.md
       - training/tournaments.md
