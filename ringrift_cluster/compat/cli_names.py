@@ -45,7 +45,7 @@ OPTIONS = {
 #: Standard setting name to the key in the cluster state, which nodes of every release read.
 STORED_SETTINGS = {"controller/selfplay": "controller/population"}
 #: Standard field name in `--needs` to the field name in the API.
-STORED_NEEDS = {"nodes": "peers"}
+STORED_NEEDS = {"node": "peers"}
 
 
 def setting_storage_key(name: str) -> str:
