@@ -207,6 +207,8 @@ def options_of(command: Any) -> set[str]:
 
 #: Options of other programs: curl, systemctl, a built-in workload, a template's script, the simulation and a benchmark.
 FOREIGN_OPTIONS = {
+    "--distributed",
+    "--max-restarts",
     "--db={each:games}",
     "--opening-plies",
     "--lines",

@@ -1,7 +1,7 @@
 """Data-parallel training on several GPUs or nodes, with `torchrun` and `DistributedDataParallel`.
 
 Every process builds the same batch and computes the gradients of its own part. Batch normalization uses the statistics
-of the whole batch. Any number of processes therefore computes the same model as one process, within rounding.
+of the whole batch. Any number of processes therefore computes the same updates as one process, within rounding.
 """
 
 from __future__ import annotations
@@ -116,9 +116,7 @@ class ProcessGroup(SingleProcess):
         if rows < self._size:
             raise WorkloadError(f"A batch of {rows} cannot be split among {self._size} processes; raise --batch-size.")
         if self._parallel is None:
-            self._parallel = nn.parallel.DistributedDataParallel(
-                network, broadcast_buffers=False, find_unused_parameters=True
-            )
+            self._parallel = nn.parallel.DistributedDataParallel(network)
         part = [tensor[self._rank :: self._size] for tensor in batch]
         norms = [module for module in network.modules() if isinstance(module, nn.BatchNorm2d)]
         for norm in norms:

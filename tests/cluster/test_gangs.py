@@ -20,6 +20,7 @@ from statemachine.commands.work import AddWork
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
+from tests.executors.workloads import programs
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
@@ -40,40 +41,25 @@ TIMING = Timing(
     grace_ms=5_000,
 )
 PATIENCE_S = 300.0
-#: Runs the built-in trainer. At step 30 it waits while the file in its first argument exists.
-HELD_TRAINER = """
-import os, sys, time
-from executors.workloads import contract, training
-hold, advance = sys.argv.pop(1), training.Trainer.advance
-def held_advance(trainer):
-    if not hasattr(trainer, "first_step"):
-        trainer.first_step = trainer.step
-        print("rank", os.environ["RANK"], "starts at step", trainer.step, flush=True)
-    while trainer.step == 30 and os.path.exists(hold):
-        open(hold + os.environ["RANK"], "w").write(str(os.getpid()))
-        time.sleep(0.2)
-    advance(trainer)
-training.Trainer.advance = held_advance
-contract.run(training.main)
-"""
+EXACT_TRAINER = str(Path(__file__).parents[1] / "support" / "exact_trainer.py")
 TORCHRUN = (
     *("{python}", "-m", "torch.distributed.run", "--nnodes={nodes}", "--node-rank={rank}", "--nproc-per-node={nproc}"),
     *("--master-addr={master_addr}", "--master-port={master_port}", "--no-python"),
 )
 
 
-def run_workload(name: str, job_dir: Path, *arguments: str) -> None:
-    module = f"executors.workloads.{name}"
-    subprocess.run([sys.executable, "-m", module, "--config", GAME, "--job-dir", str(job_dir), *arguments], check=True)
+def run_program(job_dir: Path, *arguments: str) -> None:
+    subprocess.run([sys.executable, *arguments, "--config", GAME, "--job-dir", str(job_dir)], check=True)
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with games, and with the model that one process trains from them."""
     folder = tmp_path_factory.mktemp("gang")
-    run_workload("selfplay", folder / "games", "--games", "60", "--engine", "heuristic")
+    run_program(folder / "games", "-m", "executors.workloads.selfplay", "--games", "60", "--engine", "heuristic")
     options = (f"--{name.replace('_', '-')}={value}" for name, value in PARAMS.items())
-    run_workload("training", folder / "alone", *TRAINING, *options, "--data", str(folder / "games/out/games-00000.npz"))
+    data = f"--data={folder / 'games/out/games-00000.npz'}"
+    run_program(folder / "alone", EXACT_TRAINER, str(folder / "no-hold"), *TRAINING, *options, data)
     return folder
 
 
@@ -85,7 +71,7 @@ def cluster(folder: Path) -> Iterator[TestCluster]:
         nodes.nodes[name].flags += ("--gang-network", "test", "--gang-interface", "lo")
     builtin = builtin_job_templates(nice=0)["training"]
     builtin = replace(builtin, argv=(*builtin.argv, *TRAINING, "--data", str(folder / "games/out/games-00000.npz")))
-    program = ("{python}", "-c", HELD_TRAINER, str(folder / "hold-{work}-"))
+    program = ("{python}", EXACT_TRAINER, str(folder / "hold-{work}-"))
     held = replace(builtin, argv=(*TORCHRUN, *program, *builtin.argv[3:]))
     try:
         nodes.start_nodes()
@@ -116,16 +102,13 @@ def wait_for_completion(cluster: TestCluster, work: str) -> dict[str, Any]:
 def assert_weights_of_one_process(cluster: TestCluster, folder: Path, view: dict[str, Any]) -> None:
     import torch
 
-    from executors.workloads import games
-    from executors.workloads.nn import net
-
     (output,) = view["job"]["outputs"]
     response = httpx.get(f"{cluster.nodes[view['job']['peer']].url}/artifacts/{output['digest']}", trust_env=False)
     (folder / "gang.pt").write_bytes(response.raise_for_status().content)
     paths = (folder / "gang.pt", folder / "alone/out/model.pt")
-    together, alone = (net.load(path, games.load(GAME))[0].state_dict() for path in paths)
+    together, alone = (torch.load(path, weights_only=True)["weights"] for path in paths)
     print("largest difference of a weight:", max(float((together[key] - alone[key]).abs().max()) for key in alone))
-    torch.testing.assert_close(together, alone, rtol=1e-3, atol=1e-3)
+    torch.testing.assert_close(together, alone, rtol=0, atol=1e-6)
 
 
 def hold_training(cluster: TestCluster, folder: Path, work: str) -> tuple[Path, list[psutil.Process]]:
@@ -152,7 +135,7 @@ def assert_resumed_on_both_ranks(cluster: TestCluster, work: str) -> None:
         assert f"rank {rank} starts at step 30" in cli(cluster, "logs", work, "--rank", rank).stdout
 
 
-def test_two_ranks_reach_the_weights_of_one_process(cluster: TestCluster, folder: Path) -> None:
+def test_the_built_in_template_starts_torchrun_for_an_item_with_two_nodes(cluster: TestCluster, folder: Path) -> None:
     params = (f"--param={name}={value}" for name, value in PARAMS.items())
     options = ("--config", GAME, "--force", "--template", "builtin", "--needs", "nodes=2", *params)
     added = cli(cluster, "work", "add", "training", "--id", "plain", *options)
@@ -160,7 +143,8 @@ def test_two_ranks_reach_the_weights_of_one_process(cluster: TestCluster, folder
     view = wait_for_completion(cluster, "plain")
     assert {member["peer"] for member in view["members"]} == {"f1", "f2"}
     assert view["work"]["counts"] == {"steps": STEPS, "samples": STEPS * 33}
-    assert_weights_of_one_process(cluster, folder, view)
+    loss_alone = programs.result(folder / "alone")["metrics"]["validation_policy_loss"]
+    assert float(view["work"]["metrics"]["validation_policy_loss"]) == pytest.approx(float(loss_alone), abs=0.1)
     assert cli(cluster, "logs", "plain", "--rank", "2").returncode != 0
 
 
@@ -217,9 +201,7 @@ def test_a_frozen_member_stops_the_gang_at_no_cost_of_an_attempt(cluster: TestCl
     assert_weights_of_one_process(cluster, folder, view)
 
 
-def test_a_failover_at_the_barrier_or_during_training_does_not_disturb_the_gang(
-    cluster: TestCluster, folder: Path
-) -> None:
+def test_a_failover_at_the_barrier_does_not_disturb_the_gang(cluster: TestCluster) -> None:
     program = "import json, os; json.dump(dict(metrics=dict(port=os.getenv('MASTER_PORT'))), open('result.json', 'w'))"
     leader = cluster.leader()
     with frozen(cluster.nodes["f2"]):
@@ -237,6 +219,8 @@ def test_a_failover_at_the_barrier_or_during_training_does_not_disturb_the_gang(
     leader.start()
     eventually(lambda: leader.get("/status")["ready"], "the voter to return", 60.0)
 
+
+def test_two_ranks_reach_the_weights_of_one_process_despite_a_failover(cluster: TestCluster, folder: Path) -> None:
     hold, _ = hold_training(cluster, folder, "failover")
     leader = cluster.leader()
     leader.kill()

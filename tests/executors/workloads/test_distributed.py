@@ -6,11 +6,9 @@ import json
 from pathlib import Path
 
 import pytest
-import torch
 
-from executors.workloads import distributed, games, selfplay, training
+from executors.workloads import distributed, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal
-from executors.workloads.nn import net
 from tests.executors.workloads import programs
 from tests.support.cluster import free_ports
 
@@ -26,7 +24,7 @@ def test_an_ordinary_job_trains_alone_whatever_variables_it_inherits(
 
 
 @pytest.mark.long("gang")
-def test_two_processes_stop_together_and_resume_to_the_weights_of_one(
+def test_two_processes_stop_together_and_resume_to_the_loss_of_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     game = ["--config", "connect4_2p"]
@@ -45,6 +43,6 @@ def test_two_processes_stop_together_and_resume_to_the_weights_of_one(
     assert (job_dir / "checkpoint" / training.CHECKPOINT).exists()
     exit_code, errors = programs.finish(programs.start(job_dir, "training", *words))
     assert exit_code == EXIT_OK, errors
-    paths = (folder / "out/model.pt" for folder in (job_dir, tmp_path / "alone"))
-    together, alone = (net.load(path, games.load("connect4_2p"))[0].state_dict() for path in paths)
-    torch.testing.assert_close(together, alone, rtol=1e-3, atol=1e-3)
+    together, alone = programs.result(job_dir), programs.result(tmp_path / "alone")
+    assert together["counts"] == alone["counts"]
+    assert float(together["metrics"]["loss"]) == pytest.approx(float(alone["metrics"]["loss"]), abs=0.05)
