@@ -51,6 +51,10 @@ class Position(Struct, frozen=True, omit_defaults=True):
     policy: tuple[tuple[Row, Column, Share], ...] = ()
     #: Each player's expected score, from 0 to 1.
     value: Annotated[tuple[Share, ...], Meta(max_length=9)] = ()
+    #: Cells to emphasize, such as the winning line.
+    highlight: tuple[tuple[Row, Column], ...] = ()
+    #: In the first position: the number of earlier moves that the game record omits, such as a random opening.
+    ply: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
 
 
 class NoPositions(Exception):  # noqa: N818

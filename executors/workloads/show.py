@@ -79,6 +79,8 @@ def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]
     estimates = recorder.beliefs(rows.score.astype(np.float32), rows.target.astype(np.float32), rows.ply)
     outcome = np.roll(rows.score[-1], movers[-2])
     grid = Grid(game)
+    is_winning_line = (states.cells[-1][game.winning_lines] == movers[-2] + 1).all(1)
+    winning_cells = tuple(map(grid.coordinates, np.unique(game.winning_lines[is_winning_line]).tolist()))
     return [
         Position(
             board=grid.lines(states.cells[ply]),
@@ -91,9 +93,10 @@ def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]
                 for column in np.flatnonzero(rows.policy[ply] >= LEAST_SHARE)
             ),
             value=() if np.isnan(estimates[ply]).any() else shares(np.roll(estimates[ply], mover)),
+            ply=0 if ply else int(states.heights[0].sum()),
         )
         for ply, mover in enumerate(movers[:-1])
-    ] + [Position(board=grid.lines(states.cells[-1]), grid=grid.kind, value=shares(outcome))]
+    ] + [Position(board=grid.lines(states.cells[-1]), grid=grid.kind, value=shares(outcome), highlight=winning_cells)]
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:

@@ -39,5 +39,9 @@ class Grid:
 
     def landing(self, states: Drop, ply: int, action: int) -> tuple[int, int]:
         """Return the display (row, column) at which a disc dropped into column `action` lands."""
-        row, column = divmod(self._columns[action][states.heights[ply, action]], self._shape[1])
+        return self.coordinates(self._columns[action][states.heights[ply, action]])
+
+    def coordinates(self, cell: int) -> tuple[int, int]:
+        """Return the display (row, column) of a cell."""
+        row, column = divmod(cell, self._shape[1])
         return int(self._rows[row, column]), column

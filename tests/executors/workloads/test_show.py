@@ -39,6 +39,8 @@ def test_each_position_is_the_one_before_it_with_one_more_disc_where_the_move_we
             assert after.player in (0, before.player % players + 1)
             assert sum(share for *_, share in before.policy) == pytest.approx(1, abs=0.1)
             assert before.value == () or sum(before.value) == pytest.approx(1, abs=0.03)
+        discs = sum(cell.isdigit() for line in found[-1].board for cell in line)
+        assert found[0].ply + len(found) - 1 == discs
         assert sum(found[-1].value) == pytest.approx(1, abs=0.03)
         assert any(position.value for position in found[:-1]) == (engine == "gumbel-mcts")
 
@@ -59,6 +61,8 @@ def test_a_game_ends_with_the_move_that_won_it(tmp_path: Path) -> None:
         winners = {line[0] for line in lines if line[0] and len({*line}) == 1}
         drew = len({*end.value}) == 1
         assert winners == (set() if drew else {last.player})
+        assert {end.board[row][column] for row, column in end.highlight} == set(map(str, winners))
+        assert drew or (len(end.highlight) >= 4 and last.move[0] in end.highlight)
         assert drew or end.value[last.player - 1] == 1
 
 
