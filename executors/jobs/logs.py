@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Collection
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -32,7 +34,7 @@ class JobLogsNotFound(Exception):  # noqa: N818
 
 
 class JobLogReader:
-    """Job logs under `<data>/jobs` and those mirrored from SSH hosts. Each call reads at most MAX_TAIL_BYTES."""
+    """Job logs under `<data>/jobs` and those mirrored from SSH hosts."""
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir = data_dir
@@ -56,6 +58,27 @@ class JobLogReader:
     def tail(self, job: str, stream: Stream = "stdout", lines: int = 100) -> str:
         """Return the last lines of a job's log. Raises NoLogs."""
         return tail_file(self.folder(job), stream, lines)
+
+    def search(self, job: str, stream: Stream, text: str, lines: int) -> str:
+        """Return the last lines that contain `text`, ignoring case, up to MAX_TAIL_BYTES. Raises JobLogsNotFound."""
+        needle = text.casefold()
+        matches: deque[str] = deque()
+        size = 0
+        for block in _read_line_blocks(self.folder(job), stream):
+            content = block.decode("utf-8", "replace")
+            for line in content.split("\n") if needle in content.casefold() else ():
+                if needle in line.casefold():
+                    matches.append(f"{line}\n")
+                    size += len(line) + 1
+            while len(matches) > lines or size > MAX_TAIL_BYTES:
+                size -= len(matches.popleft())
+        return "".join(matches)
+
+    async def read_all(self, job: str, stream: Stream) -> AsyncIterator[bytes]:
+        """Yield the stored log, starting with its rotated part. Raises JobLogsNotFound."""
+        blocks = _read_line_blocks(await asyncio.to_thread(self.folder, job), stream)
+        while block := await asyncio.to_thread(next, blocks, b""):
+            yield block
 
     async def follow(
         self, job: str, stream: Stream = "stdout", poll_s: float = 0.25, offset: int = 0
@@ -127,6 +150,16 @@ def last_lines(folder: Path, stream: Stream, lines: int) -> str:
     """Return the last lines of a log without color codes, keeping only the final state of redrawn lines."""
     text = terminal.strip_escape_codes(tail_file(folder, stream, lines, MAX_LAST_BYTES))
     return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
+
+
+def _read_line_blocks(folder: Path, stream: Stream) -> Iterator[bytes]:
+    """Yield the rotated and the current log in blocks that end with a line, unless the line exceeds CHUNK_BYTES."""
+    for path in (folder / f"{stream}.log.1", folder / f"{stream}.log"):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            # Stop at the current size, because a job can write faster than the log is read.
+            size = os.fstat(file.fileno()).st_size
+            while file.tell() < size and (block := file.read(CHUNK_BYTES) + file.readline(CHUNK_BYTES)):
+                yield block
 
 
 def _read_log_chunk(path: Path, offset: int, max_bytes: int = CHUNK_BYTES) -> bytes:

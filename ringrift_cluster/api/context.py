@@ -37,6 +37,7 @@ from ringrift_cluster.connections.cross_site import NodeHostNames
 from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.kept import TtlCache
+from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import RatingCache
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
@@ -209,6 +210,7 @@ class Services:
     trends: Callable[[], tuple[Alarm, ...]] = tuple
     ratings: RatingCache = field(default_factory=RatingCache, init=False)
     worries: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
+    node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)
     #: The running or most recent trial run of a template.

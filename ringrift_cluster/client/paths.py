@@ -44,6 +44,7 @@ PAGES = frozenset(
         "ready",
         "relay",
         "schedule",
+        "search",
         "selfplay",
         "settings",
         "ssh_tournament",

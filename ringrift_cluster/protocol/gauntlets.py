@@ -46,6 +46,7 @@ class GauntletFilter(PlanFilter, frozen=True, kw_only=True):
         str,
         Meta(max_length=16, description="Filter by status: running, accepted, rejected, inconclusive or abandoned."),
     ] = ""
+    gauntlet_id: Annotated[str, Meta(max_length=80, description="Return only the gauntlet with this ID.")] = ""
 
 
 class GauntletQuery(View, frozen=True, kw_only=True):

@@ -18,6 +18,8 @@ class StageView(Struct, frozen=True):
 class Pipeline(Struct, frozen=True):
     config: str
     stages: list[StageView]
+    #: The cluster time at which the stages were examined. In a large cluster, the result is cached for up to a minute.
+    at_ms: int = 0
 
 
 class PipelineStatus(Struct, frozen=True):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Annotated
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
+from ringrift_cluster.protocol.base import View
 from statemachine.query_results import Alarm, Why
 from statemachine.schema.figures import Totals
 
@@ -81,6 +83,10 @@ class BranchOf(Struct, frozen=True):
     running: bool
 
 
+class StatusQuery(View, frozen=True, kw_only=True):
+    loops: Annotated[bool, Meta(description="Include `loops`, which is the largest part of the response.")] = True
+
+
 class Status(Struct, frozen=True):
     """The status of this node and the cluster. It uses only precomputed values, so it requires no table scan."""
 
@@ -137,6 +143,8 @@ class Status(Struct, frozen=True):
     alarms: tuple[Alarm, ...]
     #: The configs in `totals` that are experiment branches rather than independent game configs.
     branches: dict[str, BranchOf] = {}
+    #: The sequence number of the last event. While it is unchanged, `GET /events` has nothing new.
+    event_seq: int = 0
 
 
 class NotReady(Struct, frozen=True):

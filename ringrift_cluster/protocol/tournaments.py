@@ -113,6 +113,9 @@ class TournamentLine(Struct, frozen=True):
     games: int
     winner: str
     reason: str
+    description: str = ""
+    #: The short display name of the winner, such as `g12`.
+    winner_name: str = ""
 
 
 class TournamentList(Struct, frozen=True):

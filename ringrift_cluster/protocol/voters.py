@@ -47,6 +47,49 @@ class VoterList(Struct, frozen=True):
     note: str = ""
 
 
+class VoterHealth(Struct, frozen=True):
+    """The state of one voter, or of a node that is catching up to become one. Unknown values are null."""
+
+    node_id: str
+    #: The role that the voter reports: `leader`, `voter` or `candidate`. Empty if it did not respond.
+    role: str
+    #: Whether the voter counts toward a majority now. If not, `problem` gives the reason.
+    healthy: bool
+    problem: str
+    term: int | None
+    #: The last Raft log index that the leader knows to be stored on this voter.
+    match: int | None
+    applied: int | None
+    #: The number of committed entries that the voter has not applied.
+    lag: int | None
+    release: str
+
+
+class LeaderChange(Struct, frozen=True):
+    at_ms: int
+    leader_id: str
+    term: int
+
+
+class Quorum(Struct, frozen=True):
+    """The state of the Raft cluster, assembled from the reports of the voters."""
+
+    leader_id: str | None
+    term: int
+    commit: int
+    #: The number of healthy voters that the cluster needs.
+    majority: int
+    #: The number of healthy voters beyond the majority. It is negative if the quorum is lost.
+    tolerated_failures: int
+    voters: list[VoterHealth]
+    #: The most recent elections among the retained events, newest first.
+    leader_changes: list[LeaderChange]
+    #: The time of the oldest retained event. Earlier elections are not known.
+    events_since_ms: int
+    #: The number of nodes that run each release.
+    releases: dict[str, int]
+
+
 class VoterChange(Requested, frozen=True, kw_only=True):
     node_id: Id
 

@@ -111,7 +111,8 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
     """List gating matches, newest first."""
     validate_status_filter(query.status, GauntletStatus)
-    gauntlets, after = page_of_tests(state.gauntlets, query)
+    rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
+    gauntlets, after = page_of_tests(rows, query)
     models = {
         player.partition("@")[0]
         for gauntlet in gauntlets

@@ -85,6 +85,10 @@ class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     follow: Annotated[bool, Meta(description="Return the whole log and stream new output until the job ends.")] = False
     offset: Annotated[int, Meta(ge=0, le=2**53, description="With `follow`: byte offset at which to resume.")] = 0
     stream: Annotated[Stream, Meta(description="Log to read: the job's output, or its shim's messages.")] = "stdout"
+    search: Annotated[
+        str, Meta(max_length=256, description="Return the last `tail` lines that contain this text, ignoring case.")
+    ] = ""
+    whole: Annotated[bool, Meta(description="Return everything that is stored, without waiting for more.")] = False
 
 
 @router.get(
@@ -98,6 +102,8 @@ async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> Streami
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
     inbound connections.
     """
+    if query.follow + query.whole + bool(query.search) > 1:
+        raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
     try:
         await asyncio.to_thread(call.services.files.logs.folder, job_id)
     except JobLogsNotFound:
@@ -111,6 +117,11 @@ async def _read_local_log(logs: JobLogReader, job_id: str, query: LogQuery) -> A
         if query.follow:
             async for chunk in logs.follow(job_id, query.stream, offset=query.offset):
                 yield chunk
+        elif query.whole:
+            async for chunk in logs.read_all(job_id, query.stream):
+                yield chunk
+        elif query.search:
+            yield (await asyncio.to_thread(logs.search, job_id, query.stream, query.search, query.tail)).encode()
         else:
             text = await asyncio.to_thread(logs.tail, job_id, query.stream, query.tail)
             yield text.encode()
@@ -125,6 +136,8 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) 
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
+    # Send these parameters only if they are set, because nodes of earlier releases reject them.
+    params |= {"search": query.search} if query.search else {"whole": "true"} if query.whole else {}
     return await forward_log(call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow)
 
 

@@ -51,14 +51,16 @@ MAX_MODELS = 16
 def build_pipeline_status(state: State, key: str, config: GameConfig, reasons: SchedulingExplainer) -> Pipeline:
     """Return the status of a config's stages, in pipeline order."""
     names = [name for name in config.stages if name != "initial" or not queries.champion_digest(state, key)]
-    return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names])
+    return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names], state.now_ms)
 
 
 def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: SchedulingExplainer) -> StageView:
     running = sum(state.index.count_open_items(name, key, status) for status in LIVE_WORK)
     pending = state.index.count_open_items(name, key, WorkStatus.PENDING)
     if running:
-        summary = f"{running} running"
+        starting = state.index.count_open_items(name, key, WorkStatus.CLAIMED)
+        counts = {"running": running - starting, "starting": starting}
+        summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
         summary = f"{first_item}: {reasons.explain_item(state.work[first_item]).sentence}"

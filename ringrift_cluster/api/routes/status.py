@@ -28,6 +28,7 @@ from ringrift_cluster.protocol.status import (
     Readiness,
     SchedulerHealth,
     Status,
+    StatusQuery,
     Subscriptions,
     SyncHealth,
 )
@@ -163,7 +164,13 @@ def _legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaStatus) -
 
 
 def build_status(
-    services: Services, overview: Overview, stalled: Why | None, alarms: tuple[Alarm, ...], index: int
+    services: Services,
+    overview: Overview,
+    stalled: Why | None,
+    alarms: tuple[Alarm, ...],
+    index: int,
+    *,
+    with_loops: bool = True,
 ) -> Status:
     """Build the `/status` response from the cluster overview and this node's published status."""
     status = services.replica.status()
@@ -203,7 +210,7 @@ def build_status(
             ),
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_legacy_loop_statuses(loops, status)},
+        loops={**loops, **_legacy_loop_statuses(loops, status)} if with_loops else {},
         event_subscription_status=_build_subscription_status(services, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
@@ -220,7 +227,7 @@ def build_status(
 
 
 @router.get("/status", dependencies=[READ])
-async def page(call: CurrentCall, query: Query[View]) -> Status:
+async def page(call: CurrentCall, query: Query[StatusQuery]) -> Status:
     """Get an overview of the whole cluster.
 
     The response is built from incrementally updated counters, so its cost does not depend on the size of the cluster
@@ -231,7 +238,8 @@ async def page(call: CurrentCall, query: Query[View]) -> Status:
         return queries.cluster_overview(state), call.services.worries.of(state)
 
     view, (stalled, alarms) = await read_state(call, ask, query)
-    return build_status(call.services, view, stalled, (*alarms, *call.services.trends()), call.index or 0)
+    alarms = (*alarms, *call.services.trends())
+    return build_status(call.services, view, stalled, alarms, call.index or 0, with_loops=query.loops)
 
 
 @router.get("/progress", dependencies=[READ])

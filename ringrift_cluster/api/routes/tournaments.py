@@ -16,6 +16,7 @@ from ringrift_cluster.api.admission.match_plans import (
     record_external_games,
     start_plan,
 )
+from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import split_commas, validate_status_filter
@@ -42,6 +43,7 @@ from statemachine.evaluation.elo import UNANCHORED_ELO
 from statemachine.evaluation.meetings import NOBODY, MatchState, Results, StandingsRow
 from statemachine.evaluation.progress import read
 from statemachine.schema.plans import Plan, PlanStatus
+from statemachine.state import State
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 
@@ -152,13 +154,23 @@ def listing(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
     validate_status_filter(query.status, PlanStatus)
     plans, after = page_of_plans(state, query, tests=False)
-    return TournamentList([_tournament_summary(plan) for plan in plans], after)
+    return TournamentList([_tournament_summary(state, plan) for plan in plans], after)
 
 
-def _tournament_summary(plan: Plan) -> TournamentLine:
+def _tournament_summary(state: State, plan: Plan) -> TournamentLine:
     spec, players = plan.spec, len(plan.spec.players)
+    winner_name = PlayerNameResolver(state, spec.config).short_names(spec.players)[plan.winner] if plan.winner else ""
     return TournamentLine(
-        spec.plan, spec.config, spec.format, plan.status, players, spec.games, plan.winner, plan.reason
+        spec.plan,
+        spec.config,
+        spec.format,
+        plan.status,
+        players,
+        spec.games,
+        plan.winner,
+        plan.reason,
+        spec.note,
+        winner_name,
     )
 
 

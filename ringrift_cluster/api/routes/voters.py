@@ -64,13 +64,13 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
     services, replica = call.services, call.services.replica
     status = replica.status()
     if status.role == "leader" or query.local:
-        return _build_voter_list(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
+        return await local_voter_list(call)
     leader = services.leader_address()
     if leader is not None and (
         leader_view := await query_voter(call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
     ):
         return leader_view
-    voter_statuses = await _query_voter_statuses(call)
+    voter_statuses = await query_voter_statuses(call)
     # This node may be partitioned from a leader that other voters can still reach.
     leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
     address = services.voter_address(leader_id)
@@ -179,7 +179,7 @@ async def query_voter(call: RequestContext, url: str, path: str, kind: type[T], 
         return None
 
 
-async def _query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]:
+async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]:
     """Return the replica status of each reachable, running voter."""
     services = call.services
     own_status = services.replica.status()
@@ -217,6 +217,12 @@ def _leaderless_voter_state(voter: str, statuses: Mapping[str, ReplicaStatus], c
     )
     detail = f"in contact with {', '.join(reachable) or 'no other voter'}; {leader_contact}"
     return VoterState(voter, "answers", status.commit, status.applied, 0, detail)
+
+
+async def local_voter_list(call: RequestContext) -> VoterList:
+    """Return this node's view of the voters. Only the leader has complete data."""
+    voter_states = await call.services.replica.voter_states()
+    return _build_voter_list(call, {voter_state.node: voter_state for voter_state in voter_states})
 
 
 def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> VoterList:

@@ -1,0 +1,225 @@
+"""Routes that filter, search, sort and page the tables of jobs, work items and nodes.
+
+A route copies the list of rows on the state machine's thread, and examines the immutable rows in another thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
+from itertools import islice
+from typing import Any, TypeVar, get_args
+
+from fastapi import APIRouter
+from msgspec.structs import replace
+
+from executors.text.natural_order import natural_sort_key
+from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
+from ringrift_cluster.api.reads import read_state, split_commas, validate_status_filter
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.monitoring.node_table import build_node_row
+from ringrift_cluster.protocol.tables import (
+    JobRow,
+    JobSearch,
+    JobTable,
+    NodeRow,
+    NodeSearch,
+    NodeState,
+    NodeSummary,
+    NodeTable,
+    TableQuery,
+    WorkRow,
+    WorkSearch,
+    WorkTable,
+)
+from statemachine.schema.jobs import LIVE_JOB, Actual, Job
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.state import State
+
+router = APIRouter(tags=["search"], route_class=ApiRoute)
+
+R = TypeVar("R")
+
+#: The maximum length of an error message in a row.
+MAX_MESSAGE_CHARS = 200
+
+
+@router.get("/search/jobs", dependencies=[READ])
+async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
+    """Search active and finished jobs.
+
+    `text` is matched against the job's ID, work type, config, node, error class and error message.
+    """
+    statuses = _requested_statuses(query.status, Actual)
+
+    def newest_first(state: State) -> tuple[list[Job], int]:
+        if statuses <= LIVE_JOB:
+            live_jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
+            return sorted(live_jobs, key=lambda job: -job.fence), state.now_ms
+        return list(reversed(state.jobs.values())), state.now_ms
+
+    candidates, now_ms = await read_state(call, newest_first, query)
+
+    def keep(job: Job) -> bool:
+        return (
+            job.actual in statuses
+            and query.node in ("", job.peer)
+            and query.work_type in ("", job.work_type)
+            and query.config in ("", job.config)
+        )
+
+    def duration_ms(job: Job) -> int:
+        return max((job.finished_at_ms or now_ms) - job.started_at_ms, 0) if job.started_at_ms else 0
+
+    def text(job: Job) -> str:
+        return f"{job.job} {job.work_type} {job.config} {job.peer} {job.error_class} {job.error}"
+
+    sort_keys: Mapping[str, Callable[[Job], Any]] = {
+        "job": lambda job: natural_sort_key(job.job),
+        "work_type": lambda job: job.work_type,
+        "config": lambda job: job.config,
+        "node": lambda job: natural_sort_key(job.peer),
+        "status": lambda job: job.actual,
+        "duration": duration_ms,
+    }
+    page, total = await asyncio.to_thread(_select_page, candidates, query, keep, text, sort_keys.get(query.sort))
+    rows = [
+        JobRow(
+            job=job.job,
+            work_id=job.work,
+            work_type=job.work_type,
+            config=job.config,
+            node=job.peer,
+            status=job.actual,
+            granted_at_ms=job.granted_at_ms,
+            duration_ms=duration_ms(job),
+            counts=job.counts,
+            total=job.total,
+            error=_first_line(job.error),
+        )
+        for job in page
+    ]
+    return JobTable(rows, total, len(candidates))
+
+
+@router.get("/search/work", dependencies=[READ])
+async def work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
+    """Search work items of any status.
+
+    `text` is matched against the item's ID, work type, config, template, error class and reason.
+    """
+    statuses = _requested_statuses(query.status, WorkStatus)
+    candidates = await read_state(call, lambda state: list(reversed(state.work.values())), query)
+
+    def keep(item: Work) -> bool:
+        spec = item.spec
+        return (
+            item.status in statuses
+            and query.work_type in ("", spec.work_type)
+            and query.config in ("", spec.config)
+            and query.test_id in ("", spec.gauntlet)
+        )
+
+    def text(item: Work) -> str:
+        spec = item.spec
+        return f"{spec.work} {spec.work_type} {spec.config} {spec.template} {item.error_class} {item.reason}"
+
+    sort_keys: Mapping[str, Callable[[Work], Any]] = {
+        "work_id": lambda item: natural_sort_key(item.work),
+        "work_type": lambda item: item.spec.work_type,
+        "config": lambda item: item.spec.config,
+        "status": lambda item: item.status,
+        "priority": lambda item: item.spec.priority,
+        "attempts": lambda item: item.attempts,
+    }
+    page, total = await asyncio.to_thread(_select_page, candidates, query, keep, text, sort_keys.get(query.sort))
+    rows = [
+        WorkRow(
+            work_id=item.work,
+            work_type=item.spec.work_type,
+            config=item.spec.config,
+            status=item.status,
+            priority=item.spec.priority,
+            attempts=item.attempts,
+            created_at_ms=item.created_at_ms,
+            reason=_first_line(item.reason),
+        )
+        for item in page
+    ]
+    return WorkTable(rows, total, len(candidates))
+
+
+def _idle_capacity(row: NodeRow) -> int:
+    return row.capacity - row.allocated if row.state in ("idle", "partly_idle") else 0
+
+
+_NODE_SORT_KEYS: Mapping[str, Callable[[NodeRow], Any]] = {
+    "state": lambda row: get_args(NodeState).index(row.state),
+    "allocated": lambda row: row.allocated,
+    # An idle GPU matters more than any number of idle CPU slots.
+    "idle": lambda row: (_idle_capacity(row) if row.gpus else 0, _idle_capacity(row)),
+    "utilization": lambda row: -1 if row.utilization is None else row.utilization,
+    "hardware": lambda row: natural_sort_key(row.hardware),
+    "price": lambda row: -1 if row.price is None else row.price,
+    "release": lambda row: natural_sort_key(row.release),
+}
+
+
+@router.get("/search/nodes", dependencies=[READ])
+async def nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
+    """Search nodes, and get the allocation and measured utilization of the cluster.
+
+    `text` is matched against the node's ID, hardware, labels, release and jobs, and the reason why it is unschedulable.
+    In a cluster with hundreds of machines, the table may be some seconds old, and the idle reasons up to a minute.
+    """
+    cache, voters = call.services.node_table, call.services.replica.status().voters
+
+    def read_rows(state: State) -> tuple[list[NodeRow], NodeSummary]:
+        rows, summary = cache.table(state, voters)
+        if query.node:
+            rows = [build_node_row(state, state.peers[query.node])] if query.node in state.peers else []
+        return rows, summary
+
+    candidates, summary = await read_state(call, read_rows, query)
+
+    def text(row: NodeRow) -> str:
+        return " ".join((row.node_id, row.hardware, *row.labels, row.release, *row.jobs, row.reason))
+
+    page, total = _select_page(
+        candidates, query, lambda row: query.state in (None, row.state), text, _NODE_SORT_KEYS.get(query.sort)
+    )
+    if idle_nodes := list(islice((row.node_id for row in page if _idle_capacity(row)), query.explain)):
+        reasons = await read_state(call, lambda state: cache.idle_reasons(state, idle_nodes))
+        page = [replace(row, reason=reasons.get(row.node_id, row.reason)) for row in page]
+    return NodeTable(page, total, summary)
+
+
+def _select_page(
+    rows: Sequence[R],
+    query: TableQuery,
+    keep: Callable[[R], bool],
+    text: Callable[[R], str],
+    sort_key: Callable[[R], Any] | None,
+) -> tuple[list[R], int]:
+    """Return the requested page and the number of matching rows. Without a sort key, `rows` are already in order."""
+    matches = list(filter(keep, rows))
+    for word in query.text.casefold().split():
+        matches = [row for row in matches if word in text(row).casefold()]
+    if sort_key is not None:
+        matches.sort(key=sort_key, reverse=query.descending)
+    elif query.descending:
+        matches.reverse()
+    return matches[query.offset : query.offset + query.limit], len(matches)
+
+
+def _requested_statuses(names: str, known: type[StrEnum]) -> frozenset[str]:
+    """Return the statuses in a comma-separated list, or all statuses if it is empty. Raises Problem."""
+    statuses = split_commas(names)
+    for status in statuses:
+        validate_status_filter(status, known)
+    return frozenset(statuses or known)
+
+
+def _first_line(message: str) -> str:
+    return message.partition("\n")[0][:MAX_MESSAGE_CHARS]

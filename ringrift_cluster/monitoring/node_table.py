@@ -1,0 +1,145 @@
+"""Summarizes the allocation and the measured utilization of every node, for the table of nodes."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from itertools import islice
+
+from executors.text.natural_order import natural_sort_key
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.fleet import inventory
+from ringrift_cluster.monitoring.kept import TtlCache
+from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
+from statemachine.accounting.costs import hourly_price
+from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.state import State
+
+#: The number of nodes whose addresses are offered as alternatives to the responding node.
+MAX_ADDRESSES = 7
+
+
+class NodeTableCache:
+    """Caches the table and the idle reasons, which every open dashboard requests."""
+
+    def __init__(self) -> None:
+        self._table = TtlCache[tuple[list[NodeRow], NodeSummary]]()
+        # An idle reason needs a scheduling pass, which costs ten times as much as the table.
+        self._reasons = TtlCache[dict[str, str]](times=4)
+
+    def table(self, state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
+        return self._table.get(state, "", lambda: build_node_table(state, voters))
+
+    def idle_reasons(self, state: State, nodes: Sequence[str]) -> dict[str, str]:
+        """Return, for each of the nodes that still exists, why it is not given more work."""
+        reasons = self._reasons.get(state, "", dict)
+        if unexplained := [state.peers[name] for name in nodes if name not in reasons and name in state.peers]:
+            explainer = SchedulingExplainer(state)
+            reasons.update({peer.peer: explainer.explain_node(peer).sentence for peer in unexplained})
+        return {name: reasons[name] for name in nodes if name in reasons}
+
+
+def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
+    """Return a row for every node, ordered by name, and their summary."""
+    peers = sorted(state.peers.values(), key=lambda peer: natural_sort_key(peer.peer))
+    has_gpus = any(peer.facts.gpus for peer in peers)
+    rows = []
+    total = allocated = running = unreachable = 0
+    for peer in peers:
+        rows.append(row := build_node_row(state, peer))
+        if row.gpus or not has_gpus:
+            total += row.capacity
+            allocated += row.allocated
+            running += _allocated_capacity(
+                peer, [job for job in _active_jobs(state, peer) if job.actual is Actual.RUNNING]
+            )
+            unreachable += row.capacity if row.state == "unreachable" else 0
+    alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
+    with_address = (peer for peer in sorted(alive, key=lambda peer: peer.peer not in voters) if peer.address)
+    machines = inventory.fleet(state).machines
+    return rows, NodeSummary(
+        at_ms=state.now_ms,
+        capacity=Capacity(
+            "GPU" if has_gpus else "CPU slot",
+            total,
+            allocated,
+            allocated - running,
+            unreachable,
+            _mean_utilization(alive),
+        ),
+        by_state=dict(Counter(row.state for row in rows)),
+        unreachable={
+            peer.peer: peer.heard_at_ms
+            for peer in peers
+            if peer.status is not PeerStatus.ALIVE and not peer.may_be_absent
+        },
+        missing=[machine.name for machine in machines if machine.state.startswith(("no node", "left"))],
+        live_voters=[peer.peer for peer in alive if peer.peer in voters],
+        addresses={peer.peer: peer.address for peer in islice(with_address, MAX_ADDRESSES)},
+    )
+
+
+def _active_jobs(state: State, peer: Peer) -> list[Job]:
+    return [state.jobs[name] for name in state.index.live_jobs_of(peer.peer)]
+
+
+def build_node_row(state: State, peer: Peer) -> NodeRow:
+    facts, jobs = peer.facts, _active_jobs(state, peer)
+    capacity, allocated = len(facts.gpus) or facts.cpu_slots, _allocated_capacity(peer, jobs)
+    node_state, reason = _classify(peer, capacity, allocated)
+    drained = {drain.gpu for drain in peer.gpu_drains}
+    return NodeRow(
+        node_id=peer.peer,
+        state=node_state,
+        reason=reason,
+        hardware=_describe_hardware(peer),
+        gpus=len(facts.gpus),
+        capacity=capacity,
+        allocated=allocated,
+        unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
+        utilization=None if node_state == "unreachable" else _mean_utilization([peer]),
+        jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
+        price=hourly_price(state, peer.peer),
+        release=facts.release,
+        labels=facts.labels,
+    )
+
+
+def _allocated_capacity(peer: Peer, jobs: Sequence[Job]) -> int:
+    """Count the GPUs or CPU slots that the jobs occupy. The activity of an unreachable node is unknown."""
+    if peer.status is not PeerStatus.ALIVE or peer.left:
+        return 0
+    if peer.facts.gpus:
+        return len({uuid for job in jobs for uuid in job.gpus} & {gpu.uuid for gpu in peer.facts.gpus})
+    return min(sum(job.needs.cpu_slots for job in jobs), peer.facts.cpu_slots)
+
+
+def _classify(peer: Peer, capacity: int, allocated: int) -> tuple[NodeState, str]:
+    """Return a node's state and, if it cannot be given jobs, the reason."""
+    if peer.left:
+        return "unreachable", f"left the cluster: {peer.left}"
+    if peer.status is not PeerStatus.ALIVE:
+        return "unreachable", f"{peer.status}: no recent heartbeat"
+    if peer.draining:
+        return "unschedulable", f"drained: {peer.drain_reason or 'no reason given'}"
+    if peer.held_until_ms:
+        return "unschedulable", f"quarantined: {peer.held_reason}"
+    if not capacity:
+        return "no_capacity", ""
+    if peer.facts.not_ready:
+        return "unschedulable", peer.facts.not_ready
+    return "busy" if allocated >= capacity else "partly_idle" if allocated else "idle", ""
+
+
+def _mean_utilization(peers: Sequence[Peer]) -> int | None:
+    percentages = [gpu.busy_percent for peer in peers for gpu in peer.facts.gpus]
+    return round(sum(percentages) / len(percentages)) if percentages else None
+
+
+def _describe_hardware(peer: Peer) -> str:
+    models = Counter(gpu.name for gpu in peer.facts.gpus)
+    names = (f"{count} {re.sub(r'^NVIDIA (GeForce )?', '', name) or 'GPU'}" for name, count in models.items())
+    slots = peer.facts.cpu_slots
+    return ", ".join(names) or (f"{slots} CPU slot{'s' * (slots > 1)}" if slots else "")

@@ -1,0 +1,167 @@
+"""API types for the searchable, sortable tables of jobs, work items and nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from ringrift_cluster.protocol.base import Page
+
+NodeState = Literal["busy", "partly_idle", "idle", "no_capacity", "unschedulable", "unreachable"]
+
+
+class TableQuery(Page, frozen=True, kw_only=True):
+    """The query parameters that every table accepts."""
+
+    text: Annotated[
+        str, Meta(max_length=256, description="Words that must all occur in a row's text fields, ignoring case.")
+    ] = ""
+    descending: Annotated[bool, Meta(description="Sort from the highest value to the lowest.")] = False
+    offset: Annotated[int, Meta(ge=0, le=2**31, description="Number of matching rows to skip.")] = 0
+
+
+class WorkTableQuery(TableQuery, frozen=True, kw_only=True):
+    status: Annotated[str, Meta(max_length=128, description="Filter by one or more comma-separated statuses.")] = ""
+    work_type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
+
+
+class JobSearch(WorkTableQuery, frozen=True, kw_only=True):
+    node: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
+    sort: Annotated[
+        Literal["age", "job", "work_type", "config", "node", "status", "duration"],
+        Meta(description="The column to sort by. `age` lists the newest job first."),
+    ] = "age"
+
+
+class WorkSearch(WorkTableQuery, frozen=True, kw_only=True):
+    test_id: Annotated[str, Meta(max_length=160, description="Filter by A/B test, tournament or gating match.")] = ""
+    sort: Annotated[
+        Literal["age", "work_id", "work_type", "config", "status", "priority", "attempts"],
+        Meta(description="The column to sort by. `age` lists the newest work item first."),
+    ] = "age"
+
+
+class NodeSearch(TableQuery, frozen=True, kw_only=True):
+    node: Annotated[str, Meta(max_length=128, description="Return only this node's row, which is never cached.")] = ""
+    state: Annotated[NodeState | None, Meta(description="Filter by state.")] = None
+    sort: Annotated[
+        Literal["node_id", "state", "allocated", "idle", "utilization", "hardware", "price", "release"],
+        Meta(description="The column to sort by. `idle` is the unallocated capacity of schedulable nodes."),
+    ] = "node_id"
+    explain: Annotated[
+        int, Meta(ge=0, le=10, description="Number of rows with unallocated capacity whose `reason` is filled in.")
+    ] = 0
+
+
+class JobRow(Struct, frozen=True):
+    """A summary of a job. `GET /jobs/{job_id}` has the details."""
+
+    job: str
+    work_id: str
+    work_type: str
+    config: str
+    node: str
+    status: str
+    granted_at_ms: int
+    #: The time from the start of the process until the job finished, or until now. 0 if the job has not started.
+    duration_ms: int
+    counts: dict[str, int]
+    total: dict[str, int]
+    #: The first line of the job's error.
+    error: str
+
+
+class JobTable(Struct, frozen=True):
+    rows: list[JobRow]
+    #: The number of rows that match the query, on all pages.
+    total: int
+    #: The number of jobs that the query had to examine, which determines its cost.
+    scanned: int
+
+
+class WorkRow(Struct, frozen=True):
+    """A summary of a work item. `GET /work/{work_id}` has the details."""
+
+    work_id: str
+    work_type: str
+    config: str
+    status: str
+    priority: int
+    attempts: int
+    created_at_ms: int
+    #: The first line of the latest error, or of the reason why the item finished.
+    reason: str
+
+
+class WorkTable(Struct, frozen=True):
+    rows: list[WorkRow]
+    #: The number of rows that match the query, on all pages.
+    total: int
+    #: The number of work items that the query had to examine, which determines its cost.
+    scanned: int
+
+
+class NodeRow(Struct, frozen=True):
+    """A summary of a node. Its capacity is counted in GPUs, or in CPU slots if it has no GPU."""
+
+    node_id: str
+    state: NodeState
+    #: Why the node is unschedulable or unreachable or, if requested with `explain`, why it has unallocated capacity.
+    reason: str
+    #: A description such as `4 RTX 4090`.
+    hardware: str
+    gpus: int
+    capacity: int
+    #: The capacity that is assigned to jobs, including jobs that have not started yet.
+    allocated: int
+    #: The number of GPUs that are drained or faulty.
+    unusable: int
+    #: The mean GPU utilization that the node last measured, in percent. Null without GPUs or if it is unreachable.
+    utilization: int | None
+    #: The number of active jobs for each work type and game config, such as `selfplay hex8_2p`.
+    jobs: dict[str, int]
+    #: The price in cents per hour, or null if it is not known.
+    price: float | None
+    release: str
+    labels: tuple[str, ...]
+
+
+class Capacity(Struct, frozen=True):
+    """The capacity of all nodes, counted in GPUs, or in CPU slots if no node has a GPU."""
+
+    unit: Literal["GPU", "CPU slot"]
+    total: int
+    #: The capacity that is assigned to jobs on reachable nodes.
+    allocated: int
+    #: The part of `allocated` whose jobs have not started yet.
+    starting: int
+    #: The capacity of unreachable nodes.
+    unreachable: int
+    #: The mean measured utilization of the GPUs of reachable nodes, in percent. Null if there are none.
+    utilization: int | None
+
+
+class NodeSummary(Struct, frozen=True):
+    """Facts about all nodes, regardless of the query's filters."""
+
+    #: The cluster time at which the table was computed. In a large cluster, the table is cached for some seconds.
+    at_ms: int
+    capacity: Capacity
+    by_state: dict[str, int]
+    #: The nodes that should be running but miss heartbeats, each with the time of its last heartbeat.
+    unreachable: dict[str, int]
+    #: The machines in the inventory that should run a node but do not.
+    missing: list[str]
+    #: The voters that send heartbeats.
+    live_voters: list[str]
+    #: The HTTP addresses of some reachable nodes, voters first, for use if this node fails.
+    addresses: dict[str, str]
+
+
+class NodeTable(Struct, frozen=True):
+    rows: list[NodeRow]
+    #: The number of rows that match the query, on all pages.
+    total: int
+    summary: NodeSummary
