@@ -31,6 +31,7 @@ FROM ?= 8facab5
 ARGS ?=
 EXAMPLES ?= 100
 MERMAID := 12.4.1
+AXE := 4.14.1
 # Tests that need neither torch nor a cluster of processes.
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
@@ -187,6 +188,13 @@ fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests 
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
 		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
 	$(LONG_TESTS)
+
+dashboard: $(STAMP) $(VENV)/axe/package/axe.min.js ## test the dashboard's views in Chromium and check them with axe-core; needs npm
+	$(LONG_TESTS)
+
+$(VENV)/axe/package/axe.min.js:
+	mkdir -p $(VENV)/axe
+	cd $(VENV)/axe && tar -xzf "$$(npm pack --silent axe-core@$(AXE))" package/axe.min.js
 
 learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates
 	$(LONG_TESTS)

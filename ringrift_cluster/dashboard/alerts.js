@@ -2,50 +2,70 @@
 
 import { h, withInlineCode } from "./dom.js";
 import { store, toLocalTime } from "./polling.js";
-import { capitalize, formatList, formatTime } from "./text.js";
+import { capitalize, formatList, formatTime, pluralize } from "./text.js";
 
-const MISSING_NODE_STATE = /^(no node|left)/;
+/** For some kinds of alerts, the view that lists the affected objects. */
+const ALERT_VIEWS = {
+  dead_letters: ["#items?status=failed", "Show the failed work items"], failing_selfplay: ["#jobs?status=failed&work_type=selfplay", "Show the failed jobs"],
+  failed_tests: ["#tests", "Show the tests"], starved: ["#items?status=pending", "Show the pending work items"], idle_gpus: ["#nodes?sort=utilization", "Show the nodes"],
+};
 
 /** Capitalize a message, unless its first word looks like an identifier, such as a node name. */
 const capitalizeMessage = (text) => (/^[a-z]+ [a-z]/.test(text) ? capitalize(text) : text);
 
-function addNodeAlerts(addAlert) {
-  const expected = (store.peers?.peers ?? []).filter((peer) => !peer.left && !peer.ephemeral);
-  const unreachable = expected.filter((peer) => peer.status !== "alive");
+/**
+ * Return the voters that are down. Only the leader is in contact with all voters, so other nodes use the heartbeats in
+ * the cluster state.
+ */
+function unreachableVoters({ voters, voters_heard: contacts, is_leader: isLeader, leader_id: leader, node_id: localNode }) {
+  const liveVoters = isLeader ? contacts : store.nodes?.summary.live_voters ?? voters;
+  return voters.filter((voter) => !liveVoters.includes(voter) && voter !== leader && voter !== localNode);
+}
+
+function addVoterAlert(addAlert, status) {
+  const unreachable = unreachableVoters(status);
+  // Without a leader, the outage banner names the voters.
+  if (!unreachable.length || !status.leader_id) return;
+  const margin = status.voters.length - unreachable.length - (Math.floor(status.voters.length / 2) + 1);
+  addAlert(`${unreachable.length === 1 ? "Voter" : "Voters"} ${formatList(unreachable)} ${unreachable.length === 1 ? "is" : "are"} unreachable`,
+    `${margin > 0 ? `The quorum tolerates ${pluralize(margin, "more voter failure")}` : "One more voter failure stops the cluster"}. Restart each unreachable voter.`,
+    { critical: margin <= 0, view: ["#cluster", "Show the voters"] });
+}
+
+function addNodeAlerts(addAlert, status) {
+  const { unreachable: lastHeartbeats = {}, missing = [] } = store.nodes?.summary ?? {};
+  const downVoters = unreachableVoters(status);
+  const unreachable = Object.keys(lastHeartbeats).filter((name) => !downVoters.includes(name));
   if (unreachable.length) {
-    const since = formatTime(toLocalTime(Math.min(...unreachable.map((peer) => peer.heard_at_ms))));
-    const names = formatList(unreachable.map((peer) => peer.peer));
-    addAlert(`${names} ${unreachable.length === 1 ? "has" : "have"} been unreachable since ${since}`,
-      "Jobs on an unreachable node are rescheduled on other nodes. Check that the machine is up, then restart its node. To restart it over SSH, run `ringrift-node fleet update --restart`.");
+    const since = formatTime(toLocalTime(Math.min(...unreachable.map((name) => lastHeartbeats[name]))));
+    addAlert(`No heartbeat from ${formatList(unreachable)} since ${since}`,
+      "Jobs on an unreachable node are rescheduled on other nodes. Check that the machine is up, then restart its node. To restart it over SSH, run `ringrift-node fleet update --restart`.",
+      { view: ["#nodes?state=unreachable", "Show the nodes"] });
   }
-  const missing = (store.fleet?.machines ?? []).filter((machine) => MISSING_NODE_STATE.test(machine.state)).map((machine) => machine.name);
   if (missing.length) addAlert(`${formatList(missing)} should be running a node but ${missing.length === 1 ? "is" : "are"} not`, `To start a node, run \`ringrift-node fleet install ${missing[0]}\`.`);
 }
 
-/** Return all alerts as {title, advice, critical}, most severe first. */
+/** Return all alerts as {title, advice, critical, view}, most severe first. */
 export function collectAlerts() {
   const { status } = store;
   const alerts = [];
   if (!status) return alerts;
-  const addAlert = (title, advice = "", critical = false) => title && alerts.push({ title, advice, critical });
-  addAlert(status.halted, "See the node log for details. Restarting the node is not enough to fix this error.", true);
-  if (status.is_leader) {
-    const unreachable = status.voters.filter((voter) => !status.voters_heard.includes(voter));
-    if (unreachable.length) addAlert(`The leader cannot reach ${unreachable.length === 1 ? "voter" : "voters"} ${formatList(unreachable)}`, "Restart each unreachable voter before another voter fails.");
-  }
+  const addAlert = (title, advice = "", options = {}) => title && alerts.push({ title, advice, ...options });
+  addAlert(status.halted, "See the node log for details. Restarting the node is not enough to fix this error.", { critical: true });
+  addVoterAlert(addAlert, status);
   addAlert(status.read_only);
-  if (status.paused) addAlert(`The cluster is paused: ${status.pause_reason || "no reason given"}`, [h("a", { href: "#pause" }, "Resume …")]);
+  if (status.paused) addAlert(`The cluster is paused: ${status.pause_reason || "no reason given"}`, "", { view: ["#pause", "Resume …"] });
   if (status.stalled && !status.paused) addAlert("Work items are pending, but no jobs are running", status.stalled.sentence);
-  addNodeAlerts(addAlert);
+  addNodeAlerts(addAlert, status);
   // A follower records no metrics history, so alerts derived from the history arrive with the voter's response.
-  const alarms = [...status.alarms, ...(store.history?.warnings ?? [])];
-  for (const [message, { headline }] of new Map(alarms.map((alarm) => [alarm.sentence, alarm]))) {
+  const alarms = [...status.alarms, ...(store.trends?.warnings ?? [])];
+  for (const [message, { headline, kind }] of new Map(alarms.map((alarm) => [alarm.sentence, alarm]))) {
     const title = headline && message.startsWith(headline) ? headline : message;
-    addAlert(capitalizeMessage(title), message.slice(title.length).replace(/^[;:,.\s]+/, ""));
+    addAlert(capitalizeMessage(title), message.slice(title.length).replace(/^[;:,.\s]+/, ""), { view: ALERT_VIEWS[kind] });
   }
   for (const message of [status.exposure, ...status.complaints, ...Object.values(status.refused)]) addAlert(capitalizeMessage(message));
   return alerts;
 }
 
-export const alertList = (alerts) => h("ul", { class: "needs" }, alerts.map(({ title, advice, critical }) => h("li", { class: critical ? "bad" : null },
-  h("strong", null, withInlineCode(title)), advice && h("p", null, "→ ", typeof advice === "string" ? withInlineCode(advice) : advice))));
+export const alertList = (alerts) => h("ul", { class: "needs" }, alerts.map(({ title, advice, critical, view }) => h("li", { class: critical ? "bad" : null },
+  h("strong", null, withInlineCode(title)), advice && h("p", null, "→ ", withInlineCode(advice)), view && h("p", null, h("a", { href: view[0] }, view[1])))));

@@ -36,10 +36,10 @@ export const post = async (path, body) =>
   (await request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } })).json();
 
 /**
- * Return the API path of one record. Work items get a second slash, which distinguishes an item named "pending" from
- * the `work/pending` route.
+ * Return the API path of one record. Work items get a tilde, which distinguishes an item named "pending" from the
+ * `work/pending` route.
  */
-export const recordPath = (table, name) => `${table}/${table === "work" ? "/" : ""}${encodeURIComponent(name)}`;
+export const recordPath = (table, name) => `${table}/${table === "work" ? "~" : ""}${encodeURIComponent(name)}`;
 
 /** Decode a name from a URL. A name with invalid percent-encoding is returned unchanged. */
 export function decodeName(encodedName) {

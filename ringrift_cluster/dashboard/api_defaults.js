@@ -11,6 +11,5 @@ export const withPeerDefaults = (peer) => {
   const facts = { ...NODE_FACTS_DEFAULTS, ...peer.facts };
   return { ...peer, facts: { ...facts, gpus: facts.gpus.map((gpu) => ({ ...GPU_DEFAULTS, ...gpu })) } };
 };
-export const withJobDefaults = (job) => ({ ...job, needs: { cpu_slots: 1, ...job.needs } });
 export const withWorkDefaults = (item) => ({ ...item, spec: { ...WORK_SPEC_DEFAULTS, ...item.spec } });
 export const withModelDefaults = (model) => ({ ...model, evidence: model.evidence && { ...EVIDENCE_DEFAULTS, ...model.evidence } });

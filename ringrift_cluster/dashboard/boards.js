@@ -40,6 +40,15 @@ export function cellCenters(position, names) {
   return new Map(names.map((name) => [name, cellCenter(...name.split(" ").map(Number))]));
 }
 
+/** Number the columns below the board and, on a square grid, the rows to its left. Both count from 1 at the top left. */
+function coordinates(cells, grid = "square") {
+  const label = ({ center: [x, y] }, dx, dy, index) => svg("text", { class: "coordinate", x: x + dx, y: y + dy, "text-anchor": "middle" }, index + 1);
+  return [
+    [...Map.groupBy(cells, (cell) => cell.column)].map(([column, columnCells]) => label(columnCells.at(-1), 0, 34, column)),
+    grid === "square" && [...Map.groupBy(cells, (cell) => cell.row)].map(([row, rowCells]) => label(rowCells[0], -30, 4, row)),
+  ];
+}
+
 /**
  * Draw a position. The last cell of the previous move has a solid outline, and the cells of this position's move have a
  * dashed one.
@@ -52,10 +61,12 @@ export function board(position, previous, label, pick) {
   const { cellCenter, outline } = GRIDS[position.grid ?? "square"];
   const indexByCell = (cells) => new Map((cells ?? []).map(([row, column, value]) => [`${row} ${column}`, value ?? true]));
   const [labels, policy, move, lastMove] = [indexByCell(position.labels), indexByCell(position.policy), indexByCell(position.move), indexByCell(previous?.move?.slice(-1))];
-  const cells = position.board.flatMap((line, row) => [...line].map((symbol, column) => ({ symbol, name: `${row} ${column}`, center: cellCenter(row, column) }))).filter(({ symbol }) => symbol !== " ");
+  const cells = position.board.flatMap((line, row) => [...line].map((symbol, column) => ({ symbol, row, column, name: `${row} ${column}`, center: cellCenter(row, column) }))).filter(({ symbol }) => symbol !== " ");
   const [xs, ys] = [0, 1].map((axis) => cells.map(({ center }) => center[axis]));
-  const [left, top] = [Math.min(...xs) - 24, Math.min(...ys) - 24];
-  return svg("svg", { class: "board", viewBox: `${left} ${top} ${Math.max(...xs) + 24 - left} ${Math.max(...ys) + 24 - top}`, role: pick ? "group" : "img", "aria-label": label },
+  const [left, top] = [Math.min(...xs) - 44, Math.min(...ys) - 24];
+  const winningCells = indexByCell(position.highlight);
+  return svg("svg", { class: "board", viewBox: `${left} ${top} ${Math.max(...xs) + 24 - left} ${Math.max(...ys) + 44 - top}`, role: pick ? "group" : "img", "aria-label": label },
+    coordinates(cells, position.grid),
     cells.map(({ symbol, name, center }) => {
       const probability = policy.get(name) ?? 0;
       return svg("g", { transform: `translate(${center.map((value) => value.toFixed(1)).join(" ")})` },
@@ -63,6 +74,7 @@ export function board(position, previous, label, pick) {
         probability >= MIN_PROBABILITY && svg("path", { class: "policy", d: outline, "fill-opacity": (0.1 + 0.5 * probability).toFixed(2) }),
         cellContent(symbol, probability >= MIN_PROBABILITY && symbol === "." ? "" : labels.get(name)),
         probability >= MIN_PROBABILITY && symbol === "." && svg("text", { class: "on-cell", y: 4, "text-anchor": "middle" }, `${Math.round(100 * probability)}%`),
+        winningCells.has(name) && svg("circle", { class: "highlight", r: 17 }),
         lastMove.has(name) && svg("path", { class: "last", d: outline }),
         move.has(name) && svg("path", { class: "move", d: outline }),
         pick?.cells.has(name) && svg("path", { class: name === pick.cursor ? "hit cursor" : "hit", d: outline, role: "button", "aria-label": pick.cells.get(name), onclick: () => pick.choose(name) }));

@@ -1,8 +1,11 @@
-// Dialogs to take over a branch into its parent, to undo a takeover, and to end a branch. Each action requires a
-// reason.
+// Dialogs to start an experiment branch, to promote it into its parent, to roll that back, and to cancel it.
 
 import { h } from "./dom.js";
 import { post, read } from "./api.js";
+import { branchAddress, isGame, machineHoursUnit } from "./branch_groups.js";
+import { store } from "./polling.js";
+import { shortenDigests } from "./text.js";
+import { configNames, definitionList, tabLinks } from "./widgets.js";
 
 /**
  * The actions, keyed by their URL segment. `isAllowed` checks the statuses of the runs, and `describe` explains the
@@ -15,13 +18,19 @@ const ACTIONS = {
   },
   "take-back": {
     label: "Roll back branch", danger: false, isAllowed: (statuses) => statuses.includes("taken over"),
-    describe: (name, parent) => `${parent} returns to the settings and champion that it had before it took over branch ${name}.`,
+    describe: (name, parent) => `${parent} returns to the settings and champion that it had before branch ${name} was promoted.`,
   },
   end: {
     label: "Cancel branch", danger: true, isAllowed: (statuses) => statuses.includes("running"),
     describe: (name) => `All unfinished work of ${name} is cancelled. If ${name} has several runs, all of them are stopped. No models or games are deleted.`,
   },
 };
+
+/** Warn unless a comparison shows that the branch is better than its parent. */
+function evidenceWarning({ readings: [comparison], parent }) {
+  if (comparison?.verdict === "better") return null;
+  return h("p", { class: "warning" }, `There is no evidence that this branch is better than ${parent}. `, comparison ? shortenDigests(comparison.sentence) : "It has not been compared with its parent yet.");
+}
 
 export async function branchActionDialog(address, actionForm) {
   const [action, parent, name] = address.split("/");
@@ -34,7 +43,48 @@ export async function branchActionDialog(address, actionForm) {
   return {
     title: `${label}: ${name}`,
     body: isAllowed(statuses)
-      ? [h("p", null, describe(name, parent)), actionForm(label, (reason) => post(`branches/${action}`, { parent, name, reason }), { danger })]
+      ? [h("p", null, describe(name, parent)), action === "take-over" && evidenceWarning(branch), actionForm(label, (reason) => post(`branches/${action}`, { parent, name, reason }), { danger })]
       : h("p", null, `This action is not available. Status of ${name}: ${statuses.join(", ")}.`),
+  };
+}
+
+/** Flatten nested settings into [field path, value] pairs. */
+const flattenSettings = (value, prefix = "") => Object.entries(value).flatMap(([name, child]) =>
+  (child && typeof child === "object" && !Array.isArray(child) ? flattenSettings(child, `${prefix}${name}.`) : [[prefix + name, typeof child === "string" ? child : JSON.stringify(child)]]));
+
+/** Parse lines of the form FIELD=VALUE. Throws an Error for any other line, and for a repeated field. */
+function parseChanges(text) {
+  const changes = new Map();
+  for (const line of text.split("\n").map((rawLine) => rawLine.trim()).filter(Boolean)) {
+    const [, field, value] = /^([^=\s]+)\s*=\s*(.*)$/.exec(line) ?? [];
+    if (!field) throw new Error(`invalid change "${line}"; expected FIELD=VALUE`);
+    if (changes.has(field)) throw new Error(`${field} is changed twice; remove one of the lines`);
+    changes.set(field, value);
+  }
+  return Object.fromEntries(changes);
+}
+
+export async function startBranchDialog(requestedParent, actionForm) {
+  const games = configNames().filter((name) => isGame(name, store.status.branches));
+  const parent = requestedParent || games[0];
+  if (!parent) throw new Error("There is no game config to branch from yet.");
+  const { value: settings } = await read(`settings/config/${encodeURIComponent(parent)}`);
+  const start = async (_, { name, changes, hours, runs }) => {
+    await post("branches/start", { parent, name, changes: parseChanges(changes), gpu_hours: Number(hours), runs: Number(runs) });
+    return branchAddress({ parent, name });
+  };
+  return {
+    title: `Start a branch of ${parent}`,
+    body: [
+      games.length > 1 && tabLinks(games.map((name) => [`#start-branch/${encodeURIComponent(name)}`, name, name === parent])),
+      h("p", null, "The branch trains in parallel with its parent, starting from the same champion."),
+      actionForm("Start branch", start, { needsReason: false, fields: [
+        h("label", null, "Name", h("input", { name: "name", required: true, autocomplete: "off" })),
+        h("label", null, "Changed settings, one FIELD=VALUE per line", h("textarea", { name: "changes", rows: 3, required: true, placeholder: "training.stage.params.learning_rate=0.002" })),
+        h("label", null, `Budget per run in ${machineHoursUnit()} (0: no limit)`, h("input", { name: "hours", type: "number", min: 0, step: "any", value: 0, required: true })),
+        h("label", null, "Runs", h("input", { name: "runs", type: "number", min: 1, value: 1, required: true })),
+      ] }),
+      h("details", { unmanaged: true }, h("summary", null, `Settings of ${parent}`), definitionList(flattenSettings(settings))),
+    ],
   };
 }

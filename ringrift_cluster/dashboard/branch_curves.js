@@ -2,10 +2,11 @@
 // parent had used when the branch started, so equal positions on the x-axis mean equal machine time.
 
 import { h } from "./dom.js";
-import { GPU_HOURS_AXIS, chart, chartWithLegend } from "./chart.js";
-import { branchAddress } from "./branch_groups.js";
+import { chart, chartWithLegend, machineHoursAxis } from "./chart.js";
+import { branchAddress, machineHoursUnit } from "./branch_groups.js";
 import { store } from "./polling.js";
-import { number, pluralize } from "./text.js";
+import { formatRating, margin95, pluralize } from "./text.js";
+import { chartWidth } from "./widgets.js";
 
 const HOUR_MS = 3_600_000;
 // Number of lines that the marker shapes and colors can distinguish.
@@ -19,16 +20,21 @@ const truncateName = (name) => (name.length > MAX_NAME_LENGTH ? `${name.slice(0,
 
 /**
  * Build the chart line of a config's champions. It has a step at each promotion and ends at the machine time used so
- * far.
+ * far. A branch that has not promoted a model yet still has the champion that it `inherited` from its parent.
  */
-function championLine(config, name, kind, from, until) {
+function championLine(config, name, kind, from, until, inherited) {
   const champions = (store.champions?.configs[config] ?? []).filter((model) => model.games && model.promoted_at_ms);
-  const points = champions.map((model) => ({ x: model.gpu_hours - from, y: model.elo, error: 2 * model.stderr, tooltip: `${number(model.elo)} ± ${number(2 * model.stderr)} (g${model.generation})` }));
-  const last = points.at(-1);
+  if (!champions.length && inherited) champions.push(inherited);
+  const points = champions.map((model) => ({ x: model.gpu_hours - from, y: model.elo, error: margin95(model.stderr), tooltip: `${formatRating(model)} (95 % CI, g${model.generation})` }));
   return {
     name: truncateName(name), kind, stepped: true, until: Math.max(until, ...points.map((point) => point.x)), points: points.sort((a, b) => a.x - b.x), href: `#config/${encodeURIComponent(config)}`,
-    note: last ? `${number(last.y)} ± ${number(last.error)}` : "no rated champion",
+    note: champions.length ? `${formatRating(champions.at(-1))} (95 % CI)` : "no rated champion",
   };
+}
+
+function inheritedChampion(parent, run) {
+  const champion = store.champions?.configs[parent]?.find((model) => model.model === run.champion && model.games);
+  return champion && { ...champion, gpu_hours: run.start_gpu_hours };
 }
 
 /** Chart a game and the given runs of its branches, from the start of the earliest run. */
@@ -37,13 +43,13 @@ function branchChart(parent, runs, options, draw) {
   const endHours = runs.map((run) => run.start_gpu_hours + run.gpu_hours - from);
   const parentLine = championLine(parent, parent, 0, from, (store.status.totals[parent]?.spent?.machine_ms ?? 0) / HOUR_MS - from);
   const to = Math.max(...endHours, parentLine.until, MIN_AXIS_HOURS);
-  const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index]))];
-  return draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: GPU_HOURS_AXIS, empty: "No rated champion yet", ...options });
+  const lines = [parentLine, ...runs.map((run, index) => championLine(run.branch, run.branch.slice(parent.length + 1), index + 1, from, endHours[index], inheritedChampion(parent, run)))];
+  return draw(lines, { label: `Elo by machine time for ${parent} and its branches`, from: 0, to, unit: "Elo", xAxis: machineHoursAxis(machineHoursUnit()), empty: "No rated champion yet", ...options });
 }
 
 /** Draw one chart if its lines can be distinguished, otherwise one small chart per branch. */
 export function branchCharts(branches) {
-  const width = Math.min(document.documentElement.clientWidth - 40, 1200);
+  const width = chartWidth();
   const chartedRuns = ({ runs }) => [...runs].sort((a, b) => a.control - b.control).slice(0, MAX_LINES - 1);
   const [{ parent }] = branches;
   const runs = branches.length > 1 ? branches.flatMap((branch) => branch.runs.filter((run) => !run.control)) : chartedRuns(branches[0]);
@@ -53,6 +59,6 @@ export function branchCharts(branches) {
   }
   const columns = Math.max(Math.floor(width / 300), 1);
   return h("div", { class: "small-charts" }, branches.map((branch) => h("section", { key: `${branch.parent}.${branch.name}` },
-    h("h3", null, h("a", { href: branchAddress(branch) }, branch.name), h("small", null, ` branch of ${branch.parent}`)),
-    branchChart(branch.parent, chartedRuns(branch), { width: Math.floor((width - 20 * (columns - 1)) / columns), height: 150 }, chart))));
+    h("h2", null, h("a", { href: branchAddress(branch) }, branch.name), h("small", null, ` branch of ${branch.parent}`)),
+    branchChart(branch.parent, chartedRuns(branch), { width: chartWidth(columns), height: 150 }, chart))));
 }

@@ -3,10 +3,11 @@
 // The URL can select a game, or a game and one of its branches. A single branch is shown with all its runs.
 
 import { h, table, withInlineCode } from "./dom.js";
+import { withParams } from "./address.js";
 import { branchCharts } from "./branch_curves.js";
-import { branchAddress, branchesAddress } from "./branch_groups.js";
+import { branchAddress, branchesAddress, machineHoursUnit } from "./branch_groups.js";
 import { hasScope, readCached } from "./polling.js";
-import { capitalize, formatList, join, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
+import { capitalize, formatList, join, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
 
 const MAX_BRANCHES = 50;
 const MAX_LINKS = 4;
@@ -19,7 +20,7 @@ const runName = (branch, run) => run.branch.slice(branch.parent.length + 1);
 /** Describe the machine time of some runs, such as "12 of 40 GPU-hours". */
 export function describeUsage(runs) {
   const budgetHours = sum(runs, "promised_gpu_hours");
-  return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} GPU-hours`;
+  return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} ${machineHoursUnit()}`;
 }
 
 const formatStatuses = ({ runs }) => [...new Set(runs.map((run) => run.status))].join(", ");
@@ -92,10 +93,10 @@ function roundsSection(population) {
   const { rounds } = population;
   return h("section", { class: "part" },
     h("h2", null, rounds.length ? `${capitalize(spellNumber(rounds.length))} ${rounds.length === 1 ? "round" : "rounds"} of matches` : "The members have not played each other yet"),
-    h("p", { class: "dim" }, `Population-based training (experimental) varies ${formatRanges(population)}. Elo is relative to the mean of all members.`),
-    rounds.length > 0 && table(["After", "Members, strongest first", "Outcome"], [...rounds].reverse().map((round) => [
-      `${formatHours(round.gpu_hours)} GPU-hours`,
-      round.members.length ? h("ul", null, round.members.map((member) => h("li", null, `${member.branch.split(".").at(-1)} ${signed(member.elo)} ± ${number(2 * member.stderr)}`, h("span", { class: "dim" }, formatSettings(member.settings))))) : "all members had the same champion, or no games were played",
+    h("p", { class: "dim" }, `Population-based training (experimental) varies ${formatRanges(population)}. Elo is relative to the mean of all members, and ± is the 95 % confidence interval.`),
+    rounds.length > 0 && table(["After", "Members, strongest first", "Outcome"], [...rounds].reverse().filter((round, index, all) => round.members.length || !index || all[index - 1].members.length).map((round) => [
+      `${formatHours(round.gpu_hours)} ${machineHoursUnit()}`,
+      round.members.length ? h("ul", null, round.members.map((member) => h("li", null, `${member.branch.split(".").at(-1)} ${signed(member.elo)} ± ${number(margin95(member.stderr))}`, h("span", { class: "dim" }, formatSettings(member.settings))))) : "no matches up to this round: all members had the same champion, or no games were played",
       round.weakest ? `${round.weakest.split(".").at(-1)} restarted from ${round.strongest.split(".").at(-1)} with ${formatSettings(round.settings)}` : "no member was replaced",
     ])));
 }
@@ -104,17 +105,18 @@ function roundsSection(population) {
 function branchDetails(branch) {
   const { runs, parent, population, readings: [first, ...others], next } = branch;
   const changedSettings = differences(branch);
+  const hasRunActions = runs.length > 1 && hasScope("admin");
   return [
-    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
+    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
     others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`))),
     !population && changedSettings.length > 0 && h("section", { class: "part differs" }, h("h2", null, "Changed settings"),
       table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
     population && roundsSection(population),
     h("section", { class: "part runs" }, h("h2", null, population ? pluralize(runs.length, "member") : runs.length > 1 ? pluralize(runs.length, "run") : "Progress"),
-      table(["", "Machine time", "Games", "Champion", ""], runs.map((run) => [
+      table(["Run", "Machine time", "Games", "Champion", ...(hasRunActions ? ["Actions"] : [])], runs.map((run) => [
         [h("a", { href: `#config/${encodeURIComponent(run.branch)}` }, h("strong", null, runName(branch, run))), h("span", { class: "dim" }, join([run.control && "control run", population && run.differences.map((difference) => `${difference.field.split(".").at(-1)} ${difference.value}`).join(", "), run.status, shortenDigests(run.reason)]))],
         [describeUsage([run]), progressBar([run], run.branch)],
-        h("a", { href: `#games/${encodeURIComponent(run.branch)}` }, number(run.games)), modelLink(run), runs.length > 1 && actionButtons(branch, run),
+        h("a", { href: `#games/${encodeURIComponent(run.branch)}` }, number(run.games)), modelLink(run), ...(hasRunActions ? [actionButtons(branch, run)] : []),
       ]))),
   ];
 }
@@ -133,9 +135,12 @@ export const branches = {
     const games = [...new Set(branches.map(({ parent }) => parent))];
     if (name && !firstBranch) return [h("h1", null, `${game} has no branch named ${name}`), h("p", null, h("a", { href: branchesAddress(game) }, `All branches of ${game}`))];
     return [
-      h("header", { class: "view-header" }, h("h1", null, branchesHeading(branches, game)), branches.length === 1 && actionButtons(firstBranch)),
+      h("header", { class: "view-header" }, h("h1", null, branchesHeading(branches, game)),
+        h("div", { class: "actions" }, branches.length === 1 && actionButtons(firstBranch),
+          branches.length > 0 && h("a", { class: "button", href: withParams("#curves", { configs: [firstBranch.parent, ...branches.flatMap(({ runs }) => runs.map((run) => run.branch))].join(",") }) }, "Training curves"),
+          hasScope("admin") && h("a", { class: "button", href: game ? `#start-branch/${encodeURIComponent(game)}` : "#start-branch" }, "Start a branch …"))),
       branches.length === 1 ? h("p", { class: "dim" }, h("a", { href: branchAddress(firstBranch) }, firstBranch.name), " is a branch of ", h("a", { href: `#config/${encodeURIComponent(firstBranch.parent)}` }, firstBranch.parent), `: ${formatStatuses(firstBranch)}, ${describeUsage(firstBranch.runs)}`)
-        : branches.length > 0 && h("p", { class: "dim" }, "Branches of ", games.length > MAX_LINKS ? formatList(games) : games.map((parent, index) => [index > 0 && ", ", h("a", { href: game ? `#config/${encodeURIComponent(parent)}` : branchesAddress(parent) }, parent)]), ", compared at equal machine time."),
+        : branches.length > 0 && h("p", { class: "dim" }, "Branches of ", games.length > MAX_LINKS ? formatList(games) : games.map((parent, index) => [index > 0 && ", ", h("a", { href: game ? `#config/${encodeURIComponent(parent)}` : branchesAddress(parent) }, parent)]), ", compared at equal machine time. Ranges are 95 % confidence intervals."),
       !branches.length && h("p", { class: "dim" }, "An experiment branch trains a game with different settings in parallel, starting from the same champion. To start a branch, run ", h("code", null, `ringrift-node branch start ${game || "CONFIG"} NAME FIELD=VALUE`)),
       branches.length > 0 && branchCharts(branches),
       branches.length === 1 ? branchDetails(firstBranch) : h("ul", { class: "branch-rows" }, branches.map((branch) => branchListItem(branch, game))),

@@ -34,12 +34,12 @@ export function describePeriod(histories, nowMs) {
 export function progressHeading(histories, nowMs) {
   const rated = histories.filter((history) => history.champion);
   if (!histories.length) return "Training has not started yet";
-  if (!rated.length) return `Training has started for ${histories.length === 1 ? histories[0].name : `${spellNumber(histories.length)} games`}, but no model is rated yet`;
-  if (rated.every((history) => history.steps.length === 1 && nowMs - history.sinceMs < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} games have not improved on their first models`} yet`;
+  if (!rated.length) return `Training has started for ${histories.length === 1 ? histories[0].name : `${spellNumber(histories.length)} configs`}, but no model is rated yet`;
+  if (rated.every((history) => history.steps.length === 1 && nowMs - history.sinceMs < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} configs have not improved on their first models`} yet`;
   const improvedCount = rated.filter((history) => history.gain > 0).length;
   const period = describePeriod(rated, nowMs);
-  if (rated.length === 1) return `${rated[0].name} ${improvedCount ? "has improved" : "has not improved"} ${period}`;
-  const totalText = spellNumber(rated.length);
-  const subject = !improvedCount ? `None of the ${totalText}` : improvedCount < rated.length ? `${capitalize(spellNumber(improvedCount))} of ${totalText}` : totalText === "two" ? "Both" : `All ${totalText}`;
-  return `${subject} games ${improvedCount > 1 ? "have" : "has"} improved ${period}`;
+  if (histories.length === 1) return `${rated[0].name} ${improvedCount ? "has improved" : "has not improved"} ${period}`;
+  const totalText = spellNumber(histories.length);
+  const subject = !improvedCount ? `None of the ${totalText}` : improvedCount < histories.length ? `${capitalize(spellNumber(improvedCount))} of ${totalText}` : totalText === "two" ? "Both" : `All ${totalText}`;
+  return `${subject} configs ${improvedCount > 1 ? "have" : "has"} improved ${period}`;
 }

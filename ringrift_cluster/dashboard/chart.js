@@ -1,7 +1,7 @@
 // SVG charts: line charts with confidence bands, sparklines, and bars for SPRT progress and Elo intervals.
 
 import { h, svg } from "./dom.js";
-import { formatCompact, formatTime, formatTimeTick, number, signed } from "./text.js";
+import { formatCompact, formatEloDifference, formatTime, formatTimeTick, number, signed } from "./text.js";
 
 const scale = (from, to, low, high) => (value) => low + ((value - from) / (to - from || 1)) * (high - low);
 
@@ -20,8 +20,9 @@ function linePath(values, x, y) {
   return pathData;
 }
 
-/** Draw a small line chart without axes. */
-export function sparkline(values, label) {
+/** Draw a small line chart without axes. The line starts at the first value, so a short history fills the width. */
+export function sparkline(allValues, label) {
+  const values = allValues.slice(Math.max(allValues.findIndex((value) => value !== null), 0));
   const samples = values.filter((value) => value !== null);
   if (samples.length < 2) return svg("svg", { class: "spark", viewBox: "0 0 120 24", "aria-hidden": "true" });
   const maxValue = Math.max(...samples) || 1;
@@ -38,6 +39,18 @@ function ticks(low, high, maxTicks) {
   const values = [];
   for (let value = Math.ceil(low / step) * step; value <= high + step / 1000; value += step) values.push(Number(value.toPrecision(12)));
   return values;
+}
+
+/** Return several round values for the y-axis. A logarithmic axis prefers 1, 2 and 5 times a power of ten. */
+function valueTicks(low, high, maxTicks, log) {
+  if (log && high / low > 10) {
+    const [first, last] = [Math.floor(Math.log10(low)), Math.ceil(Math.log10(high))];
+    const inRange = (factors) => Array.from({ length: last - first + 1 }, (_, n) => factors.map((factor) => Number(`${factor}e${first + n}`))).flat().filter((value) => value >= low && value <= high);
+    const values = inRange([1, 2, 5]).length > maxTicks + 3 ? inRange([1]) : inRange([1, 2, 5]);
+    return values.filter((_, index) => index % Math.ceil(values.length / (maxTicks + 3)) === 0);
+  }
+  const values = ticks(low, high, maxTicks);
+  return values.length < 3 ? ticks(low, high, Math.max(2.5 * maxTicks, 5)) : values;
 }
 
 const MINUTE_MS = 60_000;
@@ -62,11 +75,12 @@ export const STEP_AXIS = {
   ticks: (from, to, maxTicks) => ticks(from, to, maxTicks).filter(Number.isInteger).map((step) => [step, formatCompact(step)]),
   end: "steps",
 };
-export const GPU_HOURS_AXIS = {
-  describe: (hours) => `after ${Number(hours.toPrecision(3))} GPU-hours`,
+export const GAMES_AXIS = { ...STEP_AXIS, describe: (games) => `after ${number(games)} games`, end: "games" };
+export const machineHoursAxis = (unit) => ({
+  describe: (hours) => `after ${Number(hours.toPrecision(3))} ${unit}`,
   ticks: (from, to, maxTicks) => ticks(from, to, maxTicks).map((hours) => [hours, String(hours)]),
-  end: "GPU-hours",
-};
+  end: unit,
+});
 
 /**
  * Return the points in the visible range. Only the last point in each pixel column is kept, to bound the drawing time.
@@ -114,8 +128,12 @@ export const SHAPES = [
 const shape = (kind, left, top, r, properties) =>
   svg("path", { d: SHAPES[kind % SHAPES.length](r), transform: `translate(${left.toFixed(1)} ${top.toFixed(1)})`, ...properties });
 
+/** Return the CSS classes of a line. Once all colors are used, they repeat with dashes and then with dots. */
+const lineClass = (kind) => `c${kind % SHAPES.length} dash${Math.floor(kind / SHAPES.length) % 3}`;
+
 /** Draw the marker of a line for use in a legend. */
-const legendMarker = (kind) => svg("svg", { class: `key c${kind % SHAPES.length}`, viewBox: "-6 -6 12 12", "aria-hidden": "true" }, shape(kind, 0, 0, 4, { class: "mark" }));
+const legendMarker = (kind) => svg("svg", { class: `key wide ${lineClass(kind)}`, viewBox: "-16 -6 32 12", "aria-hidden": "true" },
+  svg("path", { class: "series", d: "M-16 0H16" }), shape(kind, 0, 0, 4, { class: "mark" }));
 
 /**
  * Return a vertical position for each label that is close to its preferred position and does not overlap other labels.
@@ -142,22 +160,26 @@ function pointAt(line, xValue) {
  * Draw a line chart. The values under the pointer or the keyboard cursor are shown below the chart.
  *
  * A line has a `name`, a current value `now`, a `note`, a style index `kind`, and `points` of the form {x, y, error,
- * mark, hollow, tooltip, gap}. A point with `gap` is not connected to the previous point. A `pointsOnly` line has no
- * connecting segments, and a `faint` line is thin. A `stepped` line can end early, at `until`. `xAxis` is TIME_AXIS,
- * STEP_AXIS or GPU_HOURS_AXIS.
+ * low, high, mark, hollow, tooltip, gap}. The interval of a point is `error` on each side, or from `low` to `high`. A
+ * point with `gap` is not connected to the previous point. A `pointsOnly` line has no connecting segments, and the
+ * `raw` points of a smoothed line are drawn faintly behind it. A `stepped` line can end early, at `until`. `guides`
+ * lists horizontal lines as [value, label]. With `log`, the y-axis is logarithmic and omits values that are not positive.
  */
-export function chart(lines, { label, from, to, width, height = 300, low, high, unit = "", inlineLegend = false, format = number, empty = "", xAxis = TIME_AXIS }) {
+export function chart(lines, { label, from, to, width, height = 300, low, high, unit = "", inlineLegend = false, format = number, empty = "", xAxis = TIME_AXIS, guides = [], log = false }) {
   const [left, top, bottom] = [56, 18, 24];
   const right = width - (inlineLegend ? 210 : 10);
   const x = scale(from, to, left, right);
-  const visibleLines = lines.map((line) => ({ ...line, points: visiblePoints(line.points, x, from, to) }));
+  const drawablePoints = (points) => visiblePoints(log ? points.filter((point) => point.y > 0) : points, x, from, to);
+  const visibleLines = lines.map((line) => ({ ...line, points: line.until < from ? [] : drawablePoints(line.points), raw: line.raw ? drawablePoints(line.raw) : [] }));
   const allPoints = visibleLines.flatMap((line) => line.points);
-  const errorMargin = (point) => point.error ?? 0;
-  const minValue = low ?? Math.min(...allPoints.map((point) => point.y - errorMargin(point)));
-  const maxValue = high ?? Math.max(...allPoints.map((point) => point.y + errorMargin(point)));
+  const bound = (point, sign) => (sign > 0 ? point.high : point.low) ?? point.y + sign * (point.error ?? 0);
+  const [toAxis, fromAxis] = log ? [Math.log10, (position) => 10 ** position] : [Number, Number];
+  const positions = [...visibleLines.flatMap((line) => [...line.points, ...line.raw]).flatMap((point) => [bound(point, -1), bound(point, 1)]), ...guides.map(([value]) => value)].map(toAxis);
+  const minValue = low ?? positions.reduce((a, b) => Math.min(a, b), Infinity);
+  const maxValue = high ?? positions.reduce((a, b) => Math.max(a, b), -Infinity);
   const padding = (maxValue - minValue) * 0.06 || 1;
   const [yMin, yMax] = allPoints.length ? [low ?? minValue - padding, high ?? maxValue + padding] : [0, 1];
-  const y = scale(yMin, yMax, height - bottom, top);
+  const y = (value) => scale(yMin, yMax, height - bottom, top)(toAxis(value));
   const legendLines = inlineLegend ? visibleLines.filter((line) => !line.pointsOnly) : [];
   const legendTops = inlineLegend ? spreadLabels(legendLines.map((line) => (line.points.length ? y(line.points.at(-1).y) : height - bottom)), 32, height - bottom - 8) : [];
 
@@ -192,11 +214,15 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   };
 
   return h("figure", { class: "chart" },
-    svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label, tabindex: allPoints.length ? 0 : null, onpointermove: allPoints.length ? onPointerMove : null, onpointerleave: hideValues, onkeydown: onKeyDown },
+    svg("svg", { viewBox: `0 0 ${width} ${height}`, role: inlineLegend ? "group" : "img", "aria-label": label, tabindex: allPoints.length ? 0 : null, onpointermove: allPoints.length ? onPointerMove : null, onpointerleave: hideValues, onkeydown: onKeyDown },
       svg("text", { x: left - 8, y: 10, "text-anchor": "end" }, unit),
-      allPoints.length > 0 && ticks(yMin, yMax, height / 60).map((value) => [
+      allPoints.length > 0 && valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, log).map((value) => [
         svg("line", { class: "grid", x1: left, x2: right, y1: y(value), y2: y(value) }),
         svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
+      ]),
+      allPoints.length > 0 && guides.map(([value, text]) => [
+        svg("line", { class: "guide", x1: left, x2: right, y1: y(value), y2: y(value) }),
+        svg("text", { x: left + 4, y: y(value) - 4 }, text),
       ]),
       svg("line", { class: "axis", x1: left, x2: right, y1: height - bottom, y2: height - bottom }),
       xAxis.ticks(from, to, Math.max((right - left) / 100, 2)).filter(([value]) => x(value) < right - Math.max(56, 9 * xAxis.end.length)).map(([value, text]) =>
@@ -204,13 +230,14 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
       svg("text", { x: right, y: height - 6, "text-anchor": "end" }, xAxis.end),
       !allPoints.length && svg("text", { class: "none", x: (left + right) / 2, y: height / 2, "text-anchor": "middle" }, empty),
       visibleLines.map((line, n) => {
-        const { points, kind = n, stepped, until = to } = line;
-        const edge = (sign) => lineVertices(points, (point) => point.y + sign * errorMargin(point), x, y, stepped, until);
+        const { points, raw, kind = n, stepped, until = to } = line;
+        const edge = (sign) => lineVertices(points, (point) => bound(point, sign), x, y, stepped, until);
         const marks = points.filter((point) => point.mark !== false);
-        return points.length > 0 && svg("g", { class: `c${kind % SHAPES.length}${line.faint ? " faint" : ""}` },
-          points.some((point) => point.error) && (points.length > 1 || stepped
+        return points.length > 0 && svg("g", { class: lineClass(kind) },
+          raw.length > 0 && svg("path", { class: "series raw", d: toPathData(lineVertices(raw, (point) => point.y, x, y)) }),
+          points.some((point) => bound(point, 1) > point.y) && (points.length > 1 || stepped
             ? svg("path", { class: "band", d: `${toPathData([...edge(1), ...edge(-1).reverse()])}Z` })
-            : svg("line", { class: "interval", x1: x(points[0].x), x2: x(points[0].x), y1: y(points[0].y - errorMargin(points[0])), y2: y(points[0].y + errorMargin(points[0])) })),
+            : svg("line", { class: "interval", x1: x(points[0].x), x2: x(points[0].x), y1: y(bound(points[0], -1)), y2: y(bound(points[0], 1)) })),
           !line.pointsOnly && svg("path", { class: "series", d: toPathData(lineVertices(points, (point) => point.y, x, y, stepped, until)) }),
           marks.length < (right - left) / 8 && marks.map((point) => shape(kind, x(point.x), y(point.y), 3, { class: point.hollow ? "mark hollow" : "mark" })));
       }),
@@ -222,14 +249,13 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
     readout);
 }
 
+export const legendList = (lines) => h("ul", { class: "key-list" }, lines.filter((line) => !line.pointsOnly).map(({ kind, href, name, now, note }) => h("li", null,
+  legendMarker(kind), h(href ? "a" : "span", { href }, h("strong", null, name)), ` ${now ?? ""} `, h("span", { class: "dim" }, note))));
+
 /** Draw a chart with a legend, which is at the ends of the lines, or below the chart on narrow screens. */
 export function chartWithLegend(lines, options) {
   const inlineLegend = options.width >= 500;
-  return [
-    chart(lines, { ...options, inlineLegend }),
-    !inlineLegend && h("ul", { class: "key-list" }, lines.filter((line) => !line.pointsOnly).map(({ kind, href, name, now, note }) => h("li", null,
-      legendMarker(kind), h(href ? "a" : "span", { href }, h("strong", null, name)), ` ${now ?? ""} `, h("span", { class: "dim" }, note)))),
-  ];
+  return [chart(lines, { ...options, inlineLegend }), !inlineLegend && legendList(lines)];
 }
 
 /**
@@ -252,10 +278,11 @@ export function sprtBar({ llr, lower, upper }) {
 }
 
 /** Draw an Elo difference and its confidence interval on an axis that is centered on zero. */
-export function intervalBar(low, elo, high) {
+export function intervalBar(estimate) {
+  const { elo, elo_low: low, elo_high: high } = estimate;
   const extent = Math.max(Math.abs(low), Math.abs(high), 50);
   const x = scale(-extent, extent, 6, 314);
-  const description = `${signed(elo)} Elo (${signed(low)} to ${signed(high)})`;
+  const description = formatEloDifference(estimate);
   return svg("svg", { class: "range-bar", viewBox: "0 0 320 14", preserveAspectRatio: "none", role: "img", "aria-label": description },
     svg("title", null, description),
     svg("line", { class: "track", x1: 6, x2: 314, y1: 7, y2: 7 }),

@@ -1,11 +1,12 @@
-// Shows the modal dialog that the URL fragment selects, such as #work/sp-1, #job/sp-1.1 or #history/games_per_hour.
+// Shows the modal dialog that the URL fragment selects, such as #work/sp-1, #drain/gpu-1 or #history/games_per_hour.
 
 import { h, render } from "./dom.js";
-import { branchActionDialog } from "./branch_actions.js";
-import { abTestDialog } from "./experiments.js";
+import { branchActionDialog, startBranchDialog } from "./branch_actions.js";
+import { transferDialog } from "./cluster.js";
+import { cancelTestDialog } from "./tests.js";
 import { tournamentDialog } from "./tournament.js";
 import { keepDialog, promoteDialog, startTournamentDialog, testDialog } from "./model_actions.js";
-import { drainDialog, jobDialog, workDialog } from "./work_dialogs.js";
+import { drainDialog, stopDialog, workDialog } from "./work_dialogs.js";
 import { historyDialog } from "./history.js";
 import { decodeName, post, read, token } from "./api.js";
 import { invalidateCaches, store } from "./polling.js";
@@ -26,17 +27,17 @@ function closeDialog() {
 }
 
 /**
- * Create a form that submits an action, with a required reason and optional additional `fields`.
+ * Create a form that submits an action, with optional `fields` and, if the API records one, a required reason.
  *
  * `send` receives the reason and the field values. If it returns a URL fragment, the dashboard navigates there.
  */
-export function actionForm(label, send, { danger = false, fields = [] } = {}) {
+export function actionForm(label, send, { danger = false, fields = [], needsReason = true } = {}) {
   async function submit(event) {
     event.preventDefault();
     const form = event.target;
     let nextAddress;
     try {
-      nextAddress = await send(form.elements.reason.value, Object.fromEntries(new FormData(form)));
+      nextAddress = await send(form.elements.reason?.value, Object.fromEntries(new FormData(form)));
       feedback = `${label} succeeded.`;
       form.reset();
     } catch (error) {
@@ -49,7 +50,7 @@ export function actionForm(label, send, { danger = false, fields = [] } = {}) {
   }
   return h("form", { key: label, class: "action-form", onsubmit: submit },
     fields,
-    h("input", { name: "reason", placeholder: "Reason", "aria-label": `${label}: reason`, maxlength: 200, required: true, autocomplete: "off" }),
+    needsReason && h("input", { name: "reason", placeholder: "Reason", "aria-label": `${label}: reason`, maxlength: 200, required: true, autocomplete: "off" }),
     h("button", { class: danger ? "danger" : null }, label));
 }
 
@@ -88,13 +89,16 @@ async function pauseDialog() {
   };
 }
 
-const DIALOGS = { branch: branchActionDialog, drain: drainDialog, work: workDialog, job: jobDialog, promote: promoteDialog, keep: keepDialog, test: testDialog, cup: startTournamentDialog, abtest: abTestDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, token: tokenDialog };
+const DIALOGS = {
+  branch: branchActionDialog, "start-branch": startBranchDialog, drain: drainDialog, work: workDialog, stop: stopDialog, promote: promoteDialog, keep: keepDialog, test: testDialog,
+  "cancel-test": cancelTestDialog, cup: startTournamentDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, transfer: transferDialog, token: tokenDialog,
+};
 
 /** Show the dialog that the URL selects, or close the dialog if the URL selects none. */
 export async function openDialog() {
   clearTimeout(refreshTimer);
   const address = location.hash;
-  const [, kind, name] = /^#(\w+)(?:\/(.+))?$/s.exec(address) ?? [];
+  const [, kind, name] = /^#([\w-]+)(?:\/(.+))?$/s.exec(address) ?? [];
   if (!Object.hasOwn(DIALOGS, kind ?? "")) {
     dialog.close();
     return;
@@ -106,14 +110,10 @@ export async function openDialog() {
     content = { title: decodeName(name ?? kind), body: [h("p", { class: "bad" }, error.message)] };
   }
   if (address !== location.hash) return;
-  const log = dialog.querySelector("pre");
-  const isScrolledToEnd = !log || log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
   render(dialog,
     h("header", { key: "head" }, h("h2", { id: "detail-title" }, content.title), h("button", { onclick: closeDialog, "aria-label": "Close" }, "×")),
     h("div", { key: address, class: "body" }, feedback && h("p", { key: "feedback", role: "status", class: "feedback" }, feedback), content.body));
   if (!dialog.open) dialog.showModal();
-  const updatedLog = dialog.querySelector("pre");
-  if (updatedLog && isScrolledToEnd) updatedLog.scrollTop = updatedLog.scrollHeight;
   if (content.live) refreshTimer = setTimeout(() => (document.hidden ? (refreshTimer = setTimeout(openDialog, REFRESH_MS)) : openDialog()), REFRESH_MS);
 }
 

@@ -6,7 +6,7 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 function populate(element, properties, children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
     if (value === null || value === undefined || value === false) continue;
-    if (name === "key" || name === "unmanaged") element[name] = value;
+    if (name === "key" || name === "unmanaged" || name === "controlled") element[name] = value;
     else if (name.startsWith("on")) element[name] = value;
     else element.setAttribute(name, value === true ? "" : value);
   }
@@ -18,7 +18,8 @@ function populate(element, properties, children) {
  * Create an HTML element.
  *
  * Properties that start with "on" are event handlers. `key` identifies the element among its siblings across updates.
- * An `unmanaged` element is not changed by updates, so it keeps the changes that its event handlers made.
+ * An `unmanaged` element is not changed by updates, so it keeps the changes that its event handlers made. Updates
+ * set the value of a `controlled` field, except while the user types in it.
  */
 export const h = (tag, properties, ...children) => populate(document.createElement(tag), properties, children);
 
@@ -39,7 +40,11 @@ export const table = (titles, rows, numericColumns = []) => {
 export function render(parent, ...children) {
   const fragment = document.createDocumentFragment();
   fragment.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  // An element with `data-follow` stays scrolled to its end, unless the user has scrolled up.
+  const followers = () => [...parent.querySelectorAll("[data-follow]")];
+  const scrolledUp = followers().filter((element) => element.scrollTop + element.clientHeight < element.scrollHeight - 8);
   patchChildren(parent, [...fragment.childNodes]);
+  for (const element of followers()) if (!scrolledUp.includes(element)) element.scrollTop = element.scrollHeight;
 }
 
 function patchChildren(parent, children) {
@@ -62,7 +67,7 @@ function patchChildren(parent, children) {
   }
 }
 
-const HANDLERS = ["onclick", "onsubmit", "onkeydown", "onpointermove", "onpointerleave"];
+const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onkeydown", "onpointermove", "onpointerleave"];
 
 function patch(existing, replacement) {
   if (replacement.unmanaged) return;
@@ -73,5 +78,8 @@ function patch(existing, replacement) {
   for (const { name } of [...existing.attributes]) if (!replacement.hasAttribute(name)) existing.removeAttribute(name);
   for (const { name, value } of replacement.attributes) if (existing.getAttribute(name) !== value) existing.setAttribute(name, value);
   for (const name of HANDLERS) existing[name] = replacement[name];
+  const controlledValue = replacement.value;
   patchChildren(existing, [...replacement.childNodes]);
+  const isBeingEdited = existing === document.activeElement && existing.localName === "input";
+  if (replacement.controlled && !isBeingEdited && existing.value !== controlledValue) existing.value = controlledValue;
 }

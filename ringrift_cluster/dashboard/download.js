@@ -1,4 +1,4 @@
-// A button that downloads a model file, regardless of which node stores it.
+// Buttons that download files. A plain link would not work, because the request needs the Authorization header.
 
 import { h } from "./dom.js";
 import { readFile } from "./api.js";
@@ -6,29 +6,32 @@ import { readFile } from "./api.js";
 const RETRY_DELAY_MS = 1_500;
 const MAX_ATTEMPTS = 40;
 
-/** Download a model file. If this node has no copy, retry while it fetches one from another node. */
-async function fetchModelFile(digest) {
+/** Download a file. If this node has no copy of an artifact, retry while the node fetches one from another node. */
+async function fetchFile(path) {
   for (let attempt = 1; ; attempt += 1) {
     try {
-      return await readFile(`artifacts/${digest}?bring=true`);
+      return await readFile(path);
     } catch (error) {
-      if (error.status !== 503 || attempt === MAX_ATTEMPTS) throw error;
+      if (error.status !== 503 || !path.startsWith("artifacts/") || attempt === MAX_ATTEMPTS) throw error;
       await new Promise((resolve) => { setTimeout(resolve, RETRY_DELAY_MS); });
     }
   }
 }
 
-export function downloadButton(digest, label) {
+export function downloadButton(path, fileName, label) {
   async function start({ currentTarget: button }) {
     button.disabled = true;
     try {
-      const url = URL.createObjectURL(await fetchModelFile(digest));
-      h("a", { href: url, download: `${digest.slice(0, 12)}.pt` }).click();
+      const url = URL.createObjectURL(await fetchFile(path));
+      h("a", { href: url, download: fileName }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
     } catch (error) {
-      alert(error.message);
+      alert(`The download of ${fileName} failed: ${error.message}`);
     }
     button.disabled = false;
   }
-  return h("button", { onclick: start, title: `Download model ${digest.slice(0, 12)}` }, label);
+  return h("button", { onclick: start, title: `Download ${fileName}` }, label);
 }
+
+export const artifactButton = (digest, fileName, label) => downloadButton(`artifacts/${digest}?bring=true`, fileName, label);
+export const modelButton = (digest, label) => artifactButton(digest, `${digest.slice(0, 12)}.pt`, label);

@@ -23,7 +23,7 @@ export function eventsPanel() {
   const events = includeRoutine ? store.events : store.notable;
   if (!status) return null;
   return [
-    h("h2", { id: "events-title" }, "Events", h("button", { class: "quiet", "aria-pressed": String(includeRoutine), onclick: () => { includeRoutine = !includeRoutine; dispatchEvent(new Event("draw")); } }, "Include routine events")),
+    h("h2", { id: "events-title" }, "Events", h("button", { class: "quiet", "aria-pressed": String(includeRoutine), onclick: () => { includeRoutine = !includeRoutine; dispatchEvent(new Event("draw")); } }, "Show all events")),
     events.length === 0 && h("p", { class: "empty" }, "No notable recent events."),
     h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, events.map((event) =>
       h("li", { key: `e${event.seq}` },

@@ -11,11 +11,14 @@ const MAX_ATTEMPTS = 40;
 const SORT_ORDERS = {
   shortest: { title: "Shortest", sortKey: (game) => game.moves, describe: (game) => pluralize(game.moves, "move") },
   longest: { title: "Longest", sortKey: (game) => -game.moves, describe: (game) => pluralize(game.moves, "move") },
-  comeback: { title: "Biggest comeback", sortKey: (game) => game.low, describe: (game) => `winner's lowest expected score: ${number(100 * game.low)} %` },
+  comeback: { title: "Largest comeback", sortKey: (game) => game.low, describe: (game) => `winner's lowest expected score: ${number(100 * game.low)} %` },
 };
 let selectedOrder = "";
 /** Maps each file to the summaries of its sampled games, and to whether more games are being fetched. */
 const samplesByFile = new Map();
+
+/** Count the moves of a game, including those of an opening that its positions omit. */
+export const countMoves = (positions) => (positions[0].ply ?? 0) + positions.length - 1;
 
 /**
  * Summarize a game: its length and, in `low`, the winner's lowest expected score (null if unknown or if there is no
@@ -27,7 +30,7 @@ export function summarizeGame({ number: gameNumber, result, positions }) {
   const winner = finalScores.indexOf(best);
   const winnerScores = positions.slice(0, -1).map(({ value }) => value?.[winner]).filter((value) => value !== undefined);
   const hasWinner = result && finalScores.lastIndexOf(best) === winner;
-  return { number: gameNumber, result, moves: positions.length - 1, low: hasWinner && winnerScores.length ? Math.min(...winnerScores) : null };
+  return { number: gameNumber, result, moves: countMoves(positions), low: hasWinner && winnerScores.length ? Math.min(...winnerScores) : null };
 }
 
 /** Fetch one game, retrying while the node is busy decoding games. */

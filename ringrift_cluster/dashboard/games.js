@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { board, pieceIcon } from "./boards.js";
 import { sparkline } from "./chart.js";
 import { isGame, parentGame } from "./branch_groups.js";
-import { sortedGames } from "./game_sorting.js";
+import { countMoves, sortedGames } from "./game_sorting.js";
 import { readCached, store, toLocalTime } from "./polling.js";
 import { capitalize, formatTime, join, number, pluralize } from "./text.js";
 
@@ -37,21 +37,24 @@ export const scoreBars = (value, playerLabel = (player) => `player ${player}`) =
 
 function boardSection({ positions, result }) {
   const position = positions[replay.positionIndex];
-  const moveCount = positions.length - 1;
-  const isFinal = replay.positionIndex === moveCount;
+  const moveCount = countMoves(positions);
+  const openingMoves = positions[0].ply ?? 0;
+  const moveNumber = openingMoves + replay.positionIndex + 1;
+  const isFinal = moveNumber > moveCount;
   const statusText = isFinal ? capitalize(result || "the game is over") : `${position.player ? `Player ${position.player}` : "A player"} plays ${position.text || "in the dashed cell"}`;
   const stepButton = (title, label, to) => h("button", { "aria-label": label, onclick: () => goToPosition(to) }, title);
   const scores = positions.map(({ value }) => value?.[0] ?? null);
   return h("section", null,
     h("p", { class: "turn", role: "status" }, !isFinal && position.player ? pieceIcon(position.player) : null, statusText),
-    board(position, positions[replay.positionIndex - 1], isFinal ? "The final position" : `The board before move ${replay.positionIndex + 1}`),
+    board(position, positions[replay.positionIndex - 1], isFinal ? "The final position" : `The board before move ${moveNumber}`),
     h("p", { class: "steps-of-game" },
       stepButton("⇤", "First position", 0), stepButton("←", "Previous move", replay.positionIndex - 1),
-      h("span", null, isFinal ? `final position, after ${pluralize(moveCount, "move")}` : `move ${number(replay.positionIndex + 1)} of ${number(moveCount)}`),
+      h("span", null, isFinal ? `final position, after ${pluralize(moveCount, "move")}` : `move ${number(moveNumber)} of ${number(moveCount)}`),
       stepButton("→", "Next move", replay.positionIndex + 1), stepButton("⇥", "Final position", Infinity)),
     position.value && h("ul", { class: "expected", "aria-label": isFinal ? "Result" : "Expected score" }, scoreBars(position.value)),
-    scores.filter((value) => value !== null).length > 2 && [h("h3", null, "Expected score of player 1 by move"), sparkline(scores, "Expected score of player 1")],
-    h("p", { class: "dim" }, "Use the arrow keys to step through the game. A dashed outline marks the move played, and shading shows the move probabilities."));
+    scores.filter((value) => value !== null).length > 2 && [h("h2", null, "Expected score of player 1 by move"), sparkline(scores, "Expected score of player 1")],
+    openingMoves > 0 && h("p", { id: "opening", class: "dim" }, `The replay starts after an opening of ${pluralize(openingMoves, "move")}, which the file does not record.`),
+    h("p", { class: "dim" }, "Use the arrow keys to step through the game. A dashed outline marks the move played, and shading shows the policy (move probabilities)."));
 }
 
 function gameList(config, files, selectedFile, gameNumber) {
@@ -94,7 +97,7 @@ export const games = {
   },
   draw(name, { configs, config, files, game, selectedFile, gameNumber, error }) {
     const file = files?.find((entry) => entry.file === (game?.file ?? selectedFile));
-    const title = game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(game.positions.length - 1, "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
+    const title = game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(countMoves(game.positions), "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
     return [
       h("header", { class: "view-header" }, h("h1", null, title),
         h("p", { class: "choices" }, configs.map((key) => h("a", { class: "button", href: gameAddress(key), "aria-current": key === parentGame(config ?? "", store.status.branches) ? "page" : null }, key)))),

@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { chart, historyPoints } from "./chart.js";
 import { read } from "./api.js";
 import { metricTitle } from "./queue.js";
+import { chartWidth } from "./widgets.js";
 
 const RANGES = [["1 h", 3_600, 60], ["6 h", 21_600, 120], ["24 h", 86_400, 600], ["7 days", 604_800, 3_600]];
 let selectedRange = 2;
@@ -13,7 +14,7 @@ export async function historyDialog(name) {
   const history = await read(`metrics/history?series=${encodeURIComponent(name)}&from=-${durationS}&step=${step}`);
   const title = metricTitle(name);
   const lines = Object.entries(history.series).map(([series, values], kind) => ({ name: metricTitle(series), kind, points: historyPoints(values, history.from, history.step) }));
-  const width = Math.min(document.documentElement.clientWidth - 66, 820);
+  const width = Math.min(chartWidth() - 26, 820);
   return {
     title,
     body: [

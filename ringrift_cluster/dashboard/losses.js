@@ -1,80 +1,93 @@
-// Charts training loss by step for a config. The running training job updates live, and earlier jobs are shown for
-// comparison.
+// Fetches the loss curves of a config's training runs, and turns them into chart lines. A run is a training work item.
 
-import { h } from "./dom.js";
-import { STEP_AXIS, chart } from "./chart.js";
+import { withParams } from "./address.js";
 import { read, recordPath } from "./api.js";
-import { readCached, store } from "./polling.js";
-import { formatList } from "./text.js";
+import { ACTIVE_JOBS, readCached, store } from "./polling.js";
 
-/** Maximum number of training jobs in a chart. */
-const MAX_TRAINING_JOBS = 5;
-const MAX_CHARTS = 4;
 const MAX_POINTS = 300;
+const MAX_CONCURRENT_REQUESTS = 3;
+const MAX_CACHED_RUNS = 1_000;
 const REFRESH_MS = 3_000;
-const RETRY_DELAY_MS = 600_000;
+const RETRY_DELAY_MS = 60_000;
 
-/** The loss data of the current config. `trainings` maps a work item ID to {job, isRunning, response, nextMs}. */
-let lossCache = { config: "", trainings: new Map() };
+/** The fetched runs by job ID: {job, isRunning, response, hasFailed, nextMs}. */
+const runsByJob = new Map();
+let queuedRuns = [];
+let requestCount = 0;
 
-async function refresh(training) {
-  const { job, isRunning } = training;
-  training.nextMs = Infinity;
-  try {
-    training.response = await read(`${recordPath("jobs", job.job)}/losses?most=${MAX_POINTS}`);
-    if (isRunning) training.nextMs = Date.now() + REFRESH_MS;
-  } catch {
-    // The job's node is unreachable or runs an older release.
-    training.nextMs = Date.now() + (isRunning ? REFRESH_MS : RETRY_DELAY_MS);
+async function fetchQueuedRuns() {
+  requestCount += 1;
+  while (queuedRuns.length) {
+    const run = queuedRuns.pop();
+    const { isRunning } = run;
+    run.nextMs = Infinity;
+    try {
+      Object.assign(run, { response: await read(`${recordPath("jobs", run.job.job)}/losses?most=${MAX_POINTS}`), hasFailed: false });
+      // A run that was still active is fetched again, even if it has finished in the meantime.
+      if (isRunning) run.nextMs = Date.now() + REFRESH_MS;
+    } catch {
+      // The job's node is unreachable or runs an older release.
+      Object.assign(run, { hasFailed: true, nextMs: Date.now() + (isRunning ? REFRESH_MS : RETRY_DELAY_MS) });
+    }
+    if (queuedRuns.length % 10 === 0) dispatchEvent(new Event("draw"));
   }
-  dispatchEvent(new Event("draw"));
+  requestCount -= 1;
 }
 
-/** Fetch new loss data in the background. Each response triggers a redraw. */
-export async function readLosses(config, finishedJobs) {
-  if (lossCache.config !== config) lossCache = { config, trainings: new Map() };
-  const { trainings } = lossCache;
-  const { active_jobs: running } = await readCached(`jobs?work_type=training&config=${encodeURIComponent(config)}&limit=${MAX_TRAINING_JOBS}`, 3).catch(() => ({ active_jobs: [] }));
-  const previouslyRunning = [...trainings.values()].filter(({ isRunning }) => isRunning).map(({ job }) => job);
-  // Loss data is stored on the job's node, so it is unavailable while that node is unreachable.
-  const alive = new Set(store.peers?.peers.filter(({ status }) => status === "alive").map(({ peer }) => peer));
-  const newest = [...running, ...previouslyRunning, ...finishedJobs].filter(({ peer }) => alive.has(peer)).sort((a, b) => b.granted_at_ms - a.granted_at_ms);
-  const jobsByItem = [...Map.groupBy(newest, ({ work }) => work)].slice(0, MAX_TRAINING_JOBS);
-  for (const [work, [job]] of jobsByItem) {
-    const isRunning = running.some((other) => other.job === job.job);
-    const cached = trainings.get(work);
-    // Fetch once more after the job finishes, to get its last values.
-    if (!cached || cached.job.job !== job.job || cached.isRunning !== isRunning) trainings.set(work, { response: cached?.response, job, isRunning, nextMs: 0 });
-  }
-  for (const work of trainings.keys()) if (!jobsByItem.some(([itemId]) => itemId === work)) trainings.delete(work);
-  for (const training of trainings.values()) if (training.nextMs <= Date.now()) refresh(training);
+async function readRunsOfConfig(config, limit) {
+  const { rows, total } = await readCached(withParams("search/jobs", { work_type: "training", config, limit: Math.min(3 * limit, 1_000) }), 9, 60);
+  const attemptsByItem = [...Map.groupBy(rows, (job) => job.work_id).values()];
+  const runs = attemptsByItem.slice(0, limit).reverse().map(([job]) => {
+    const run = runsByJob.get(job.job) ?? { nextMs: 0 };
+    runsByJob.delete(job.job);
+    runsByJob.set(job.job, run);
+    return Object.assign(run, { job, isRunning: ACTIVE_JOBS.split(",").includes(job.status) });
+  });
+  return { config, runs, hasEarlierRuns: attemptsByItem.length > limit || total > rows.length };
 }
 
-function lossPoints({ steps, values }) {
-  const allPoints = steps.map((x, index) => ({ x, y: values[index], mark: steps.length < 2, gap: values[index - 1] === null }));
-  return allPoints.filter((point) => point.y !== null);
+/**
+ * Return each config's last `limit` runs, oldest first, as {config, runs, hasEarlierRuns}. Their curves are fetched in
+ * the background, and each response triggers a redraw.
+ */
+export async function readRuns(configs, limit) {
+  const histories = await Promise.all(configs.map((config) => readRunsOfConfig(config, limit)));
+  while (runsByJob.size > MAX_CACHED_RUNS) runsByJob.delete(runsByJob.keys().next().value);
+  const dueRuns = histories.flatMap(({ runs }) => runs).filter((run) => run.nextMs <= Date.now());
+  // The curves are stored on the job's node, so they are unavailable while that node is unreachable.
+  const isUnreachable = (run) => Object.hasOwn(store.nodes?.summary.unreachable ?? {}, run.job.node);
+  for (const run of dueRuns.filter(isUnreachable)) run.hasFailed = true;
+  queuedRuns = dueRuns.filter((run) => !isUnreachable(run));
+  while (queuedRuns.length && requestCount < MAX_CONCURRENT_REQUESTS) fetchQueuedRuns();
+  return histories;
 }
 
-const format = (value) => Number(value.toPrecision(3));
+export const hasCurves = (run) => Object.keys(run.response?.losses ?? {}).length > 0;
 
-/** Render one chart for each loss that the latest training job reports. */
-export function lossCurves(config) {
-  if (lossCache.config !== config) return null;
-  const withLosses = [...lossCache.trainings.values()].filter(({ response }) => response && Object.keys(response.losses).length).sort((a, b) => b.job.granted_at_ms - a.job.granted_at_ms).slice(0, MAX_TRAINING_JOBS);
-  if (!withLosses.length) return null;
-  const [{ response: latest, isRunning }, ...earlier] = withLosses;
-  const maxPointCount = Math.max(...Object.values(latest.losses).map(({ steps }) => steps.length));
-  // Skip losses with too few values to form a curve, such as a loss that is only reported at the end.
-  const names = Object.keys(latest.losses).filter((name) => maxPointCount < 3 || latest.losses[name].steps.length > 2).slice(0, MAX_CHARTS);
-  const width = Math.min(document.documentElement.clientWidth - 40, 1200);
-  const columns = Math.max(Math.min(Math.floor(width / 300), names.length), 1);
-  return h("section", { key: "losses", id: "losses", class: "part" },
-    h("h2", null, isRunning ? `Training losses of ${latest.run} (running)` : `Training losses of ${latest.run}`, earlier.length > 0 && h("small", null, `thin lines: ${formatList(earlier.map(({ response }) => response.run), 5)}`)),
-    h("div", { class: "small-charts filled" }, names.map((name) => {
-      const lines = withLosses.filter(({ response }) => response.losses[name]).map(({ response }, index) => ({ name: response.run, kind: index ? 5 : 0, faint: index > 0, points: lossPoints(response.losses[name]) }));
-      const last = lines[0].points.at(-1);
-      return h("section", { key: name },
-        h("h3", null, name.replaceAll("_", " "), last && ` ${format(last.y)}`),
-        chart([...lines].reverse(), { label: `${name} of ${latest.run} by step`, from: 0, to: Math.max(1, ...lines.flatMap((line) => line.points.map((point) => point.x))), width: Math.floor((width - 20 * (columns - 1)) / columns), height: 190, format, xAxis: STEP_AXIS }));
-    })));
+/** Return a curve's points. A missing value leaves a gap. */
+export const curvePoints = ({ steps, values }, offset = 0) =>
+  steps.map((step, index) => ({ x: offset + step, y: values[index], mark: steps.length < 2, gap: index === 0 || values[index - 1] === null })).filter((point) => point.y !== null);
+
+/** Smooth points with an exponential moving average that is corrected for its bias at the start. */
+export function smooth(points, weight) {
+  let average = 0;
+  return points.map((point, index) => {
+    average = weight * average + (1 - weight) * point.y;
+    return { ...point, y: average / (1 - weight ** (index + 1)) };
+  });
+}
+
+/**
+ * Lay out runs on a cumulative step axis that begins at `start`, as {run, offset, end}. A program that numbers its
+ * steps across runs already reports cumulative steps, so its runs keep their distance.
+ */
+export function accumulateSteps(runs, start) {
+  let [offset, end, previousLastStep] = [start, start, -1];
+  return runs.map((run) => {
+    const curves = Object.values(run.response.losses);
+    const [firstStep, lastStep] = [Math.min(...curves.map(({ steps }) => steps[0])), Math.max(...curves.map(({ steps }) => steps.at(-1)))];
+    if (firstStep < previousLastStep || firstStep === lastStep) offset = end;
+    [end, previousLastStep] = [offset + lastStep, lastStep];
+    return { run, offset, end };
+  });
 }

@@ -1,35 +1,42 @@
 // Entry point. Polls the cluster every few seconds while the tab is visible, and renders the view that the URL selects.
 
-import { decodeName } from "./api.js";
+import { parseAddress } from "./address.js";
 import { h, render } from "./dom.js";
-import { POLL_INTERVAL_MS, poll, store } from "./polling.js";
+import { POLL_INTERVAL_MS, failedSources, poll, store, withCommonSources } from "./polling.js";
 import { branches } from "./branches.js";
+import { cluster } from "./cluster.js";
 import { config } from "./config.js";
+import { curves } from "./curves.js";
 import { games } from "./games.js";
-import { machines } from "./machines.js";
+import { job } from "./job.js";
+import { items, jobs } from "./jobs.js";
 import { model } from "./model.js";
 import { collectAlerts } from "./alerts.js";
 import { node } from "./node.js";
+import { nodes } from "./nodes.js";
 import { play } from "./play.js";
 import { queue } from "./queue.js";
 import { outageBanner } from "./outage_banner.js";
 import { strength } from "./strength.js";
+import { abtest, gating, tests } from "./tests.js";
 import { openDialog } from "./dialog.js";
-import { number, pluralize } from "./text.js";
+import { formatTime, number, pluralize } from "./text.js";
 
 /**
  * The views, keyed by the first segment of the URL fragment.
  *
- * Views with a `title` appear in the navigation bar, in this order. The other views show one object, which the URL
- * identifies, and highlight their `parentView` in the navigation bar. `sources` returns the shared data sources to
- * poll, `idleNodesToExplain` returns the nodes whose idle reason is fetched, `load` fetches data that only this view
- * uses, and `draw` renders the view.
+ * Views with a `title` appear in the navigation bar, in this order. The other views highlight their `parentView` there.
+ * `sources` returns the shared data sources to poll, `load(name, params)` fetches data that only this view uses, and
+ * `draw(name, data, params)` renders the view. `pollIntervalMs(data)` can shorten the polling interval.
  */
-const VIEWS = { strength, branches, games, machines, queue, config, model, node, play };
+const VIEWS = { strength, curves, branches, tests, games, queue, jobs, nodes, cluster, config, model, node, play, job, items, abtest, gating };
+/** The view names that earlier releases used in URLs. */
+const FORMER_NAMES = { machines: "nodes" };
 const THEMES = [undefined, "light", "dark"];
 const THEME_STORAGE_KEY = "ringrift-theme";
 const byId = (id) => document.getElementById(id);
-let view = { viewName: "strength", name: "", address: "#strength" };
+let view = parseAddress("#strength");
+/** The result of the view's last `load`: {address, path, data, loadedMs, error}. */
 let viewData = {};
 
 function setTheme(theme) {
@@ -47,25 +54,40 @@ const nextTheme = () => {
  * Select the view from the URL, and return whether it changed. A dialog's URL keeps the current view behind the dialog.
  */
 function selectView() {
-  const [, viewName, name = ""] = /^#?([^/]*)(?:\/(.*))?$/s.exec(location.hash || "#strength");
-  if (!Object.hasOwn(VIEWS, viewName) || view.address === location.hash) return false;
-  view = { viewName, name: decodeName(name), address: location.hash || "#strength" };
+  const selected = parseAddress(location.hash || "#strength");
+  if (Object.hasOwn(FORMER_NAMES, selected.viewName)) selected.viewName = FORMER_NAMES[selected.viewName];
+  if (!Object.hasOwn(VIEWS, selected.viewName) || view.address === selected.address) return false;
+  view = selected;
   return true;
 }
 
 async function loadViewData() {
-  const { viewName, name, address } = view;
+  const { viewName, name, params, address, path } = view;
+  let result;
   try {
-    viewData = { address, data: await VIEWS[viewName].load?.(name) };
+    result = { data: await VIEWS[viewName].load?.(name, params), loadedMs: Date.now() };
   } catch (error) {
-    if (viewData.address !== address || error.status) viewData = { address, error };
+    // Keep showing the previous data after a transient failure, but not if the request itself was rejected.
+    const isRejected = error.status >= 400 && error.status < 500 && error.status !== 429;
+    result = { ...(viewData.address === address && !isRejected && viewData), error };
   }
+  if (view.address === address) viewData = { ...result, address, path };
 }
 
 function viewContent() {
-  const { viewName, name, address } = view;
-  if (!store.status || (VIEWS[viewName].load && viewData.address !== address)) return h("h1", null, "Loading…");
-  return viewData.error && VIEWS[viewName].load ? [h("h1", null, name), h("p", { class: "bad" }, viewData.error.message)] : VIEWS[viewName].draw(name, viewData.data);
+  const { viewName, name, params, path } = view;
+  if (!store.status || (VIEWS[viewName].load && viewData.path !== path)) return h("h1", null, "Loading…");
+  if (VIEWS[viewName].load && !viewData.loadedMs) return [h("h1", null, name || "This view could not be loaded"), h("p", { class: "bad" }, viewData.error.message)];
+  return VIEWS[viewName].draw(name, viewData.data, params);
+}
+
+/** Name the data on display that is being replaced or could not be refreshed. */
+function freshnessNotes() {
+  if (store.error || !store.status) return [];
+  if (viewData.path === view.path && viewData.address !== view.address) return h("p", null, "Loading…");
+  const failures = failedSources(withCommonSources(VIEWS[view.viewName].sources()));
+  if (viewData.address === view.address && viewData.error && viewData.loadedMs) failures.push({ title: "data of this view", receivedMs: viewData.loadedMs, error: viewData.error });
+  return failures.map(({ title, receivedMs, error }) => h("p", null, `The ${title} could not be ${receivedMs ? `updated since ${formatTime(receivedMs)}` : "loaded"}: ${error.message}`));
 }
 
 /** Scroll to the alerts, which are far below the charts on a phone. */
@@ -79,40 +101,44 @@ function controls(alerts) {
   ];
 }
 
-function footer({ cluster_id: cluster, node_id: node, role, version, term, applied, leader_id: leader }) {
-  return [`cluster ${cluster} · node ${node} (${role}) · release ${version} · ${leader ? `leader ${leader}` : "no leader"} · term ${term} · applied index ${number(applied)} · `, h("a", { href: "openapi.json" }, "HTTP API")];
+function footer({ node_id: nodeId, role, version, applied, leader_id: leader }) {
+  return [`node ${nodeId} (${role}) · release ${version} · applied index ${number(applied)} · `, h("a", { href: "#cluster" }, leader ? `leader ${leader}` : "no leader"), " · ", h("a", { href: "docs" }, "API reference")];
 }
 
 function draw() {
   const alerts = collectAlerts();
-  const banner = outageBanner();
+  const isLive = VIEWS[view.viewName].isLiveWithoutLeader && !store.error;
+  const banner = outageBanner(isLive);
   render(byId("views"), Object.entries(VIEWS).filter(([, { title }]) => title).map(([viewName, { title }]) =>
     h("a", { href: `#${viewName}`, "aria-current": [view.viewName, VIEWS[view.viewName].parentView].includes(viewName) ? "page" : null }, title)));
   render(byId("controls"), controls(alerts));
   render(byId("standstill"), banner);
-  render(byId("main"), h("div", { key: view.address, id: view.viewName, class: "view" }, viewContent()));
+  render(byId("freshness"), freshnessNotes());
+  render(byId("main"), h("div", { key: view.path, id: view.viewName, class: "view" }, viewContent()));
   render(byId("foot"), store.status && footer(store.status));
-  document.body.classList.toggle("stale", Boolean(banner));
+  document.body.classList.toggle("stale", Boolean(banner) && !isLive);
   document.title = `${banner ? "✕ " : alerts.length ? `(${alerts.length}) ` : ""}${store.status ? `${store.status.node_id} · ` : ""}ringrift-cluster`;
 }
 
 let pollTimer = 0;
 let isPolling = false;
+let isPollRequested = false;
 
 async function pollAndDraw() {
   clearTimeout(pollTimer);
+  isPollRequested = isPolling;
   if (document.hidden || isPolling) return;
   isPolling = true;
-  const { sources, idleNodesToExplain } = VIEWS[view.viewName];
-  await poll(sources(), idleNodesToExplain);
+  await poll(VIEWS[view.viewName].sources());
   if (!store.error) await loadViewData();
   isPolling = false;
   if (store.error?.status === 401 && location.hash !== "#token" && !byId("detail").open) location.hash = "#token";
   draw();
   // Stop polling until the user enters another token.
   if (store.error?.status === 401) return;
+  const intervalMs = (viewData.address === view.address && VIEWS[view.viewName].pollIntervalMs?.(viewData.data)) || POLL_INTERVAL_MS;
   // Add jitter so that tabs that were opened together do not keep polling at the same time.
-  pollTimer = setTimeout(pollAndDraw, POLL_INTERVAL_MS * (0.9 + 0.2 * Math.random()));
+  pollTimer = setTimeout(pollAndDraw, isPollRequested ? 0 : intervalMs * (0.9 + 0.2 * Math.random()));
 }
 
 setTheme(localStorage.getItem(THEME_STORAGE_KEY) || undefined);
@@ -123,8 +149,12 @@ addEventListener("poll", pollAndDraw);
 addEventListener("draw", draw);
 addEventListener("resize", draw);
 addEventListener("hashchange", () => {
+  const previousPath = view.path;
   if (!selectView()) return;
   draw();
+  // Do not wait for a poll in progress, which can take seconds while a voter hangs.
+  if (store.status) loadViewData().then(draw);
+  if (view.path === previousPath) return;
   scrollTo(0, 0);
   byId("main").focus({ preventScroll: true });
   pollAndDraw();

@@ -4,19 +4,18 @@ import { h, table } from "./dom.js";
 import { recordPath } from "./api.js";
 import { withModelDefaults } from "./api_defaults.js";
 import { intervalBar, sprtBar } from "./chart.js";
-import { downloadButton } from "./download.js";
+import { formatMoney } from "./cost.js";
+import { modelButton } from "./download.js";
 import { abTestLink, describeAbTest } from "./experiments.js";
-import { describeMatch, matchPlayers } from "./gauntlets.js";
+import { describeMatch, gatingLink } from "./gauntlets.js";
 import { hasScope, readCached, toLocalTime } from "./polling.js";
-import { capitalize, formatBytes, formatDuration, formatList, formatMoney, formatTime, join, number, pluralize, shortenDigests, signed } from "./text.js";
+import { capitalize, formatBytes, formatDuration, formatEloDifference, formatList, formatRating, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
 
 const MAX_ANCESTORS = 5;
 const MAX_GAME_FILES = 8;
 const HOUR_MS = 3_600_000;
 // Parameters that differ for every training job, and so are not reported as changes.
 const PER_JOB_PARAMS = ["seed", "games_seen"];
-// The server clamps Elo differences to this magnitude, so an interval that reaches it is unbounded on that side.
-const UNBOUNDED_ELO = 2_000;
 
 const link = (digest, title) => h("a", { href: `#model/${digest}` }, title);
 const modelName = (model) => `g${model.generation}`;
@@ -39,7 +38,7 @@ function describeStatus(model) {
   const statusText = {
     champion: `champion since ${since}`, former: `former champion, promoted ${since}`, rejected: "rejected", candidate: "awaiting gating match",
   }[status] ?? status;
-  return capitalize(join([statusText, evidence?.note, model.kept && "protected from deletion", `created ${formatTime(toLocalTime(model.created_at_ms))}`]));
+  return capitalize(join([statusText, evidence?.note, model.kept && "pinned", `created ${formatTime(toLocalTime(model.created_at_ms))}`]));
 }
 
 /** Render the training parameters, and list those that differ from the parent model's. */
@@ -49,7 +48,7 @@ function trainingParameters({ params, template }, parent) {
   const parentParams = parent?.derivation?.params;
   const changedNames = parentParams ? names.filter((name) => params[name] !== parentParams[name] && !PER_JOB_PARAMS.includes(name)) : [];
   return [
-    parentParams && (changedNames.length ? `${formatList(changedNames.map((name) => `${name} ${shortenDigests(params[name])} (parent: ${shortenDigests(parentParams[name] ?? "not set")})`))}. ` : "Same as the parent model. "),
+    parentParams && (changedNames.length ? table(["Changed", "Value", "Parent's value"], changedNames.map((name) => [name, shortenDigests(params[name]), shortenDigests(parentParams[name] ?? "not set")])) : "Same as the parent model. "),
     h("details", { unmanaged: true }, h("summary", null, `${pluralize(names.length, "parameter")} of template ${template}`),
       h("dl", null, names.map((name) => [h("dt", null, name), h("dd", null, shortenDigests(params[name]))]))),
   ];
@@ -89,15 +88,9 @@ function opponentLabel(result, names) {
   return /^[0-9a-f]{64}$/.test(digest) ? [link(digest, names[digest] ?? shortenDigests(digest)), engine && h("span", { class: "dim" }, engine)] : result.player;
 }
 
-function formatEloDifference({ elo, elo_low: low, elo_high: high }) {
-  if (high >= UNBOUNDED_ELO) return `at least ${signed(low)} Elo`;
-  if (low <= -UNBOUNDED_ELO) return `at most ${signed(high)} Elo`;
-  return `${signed(elo)} Elo (${signed(low)} to ${signed(high)})`;
-}
-
 const matchTable = (opponents, names) => table(["Opponent", "Won–drawn–lost", "Elo difference"], opponents.map((result) => [
   opponentLabel(result, names), `${result.won}–${result.drawn}–${result.lost}`,
-  [intervalBar(result.elo_low, result.elo, result.elo_high), h("span", { class: "dim" }, formatEloDifference(result))],
+  [intervalBar(result), h("span", { class: "dim" }, formatEloDifference(result))],
 ]));
 
 function testsSection(model, { gauntlets, readings, names }, abTests) {
@@ -105,10 +98,10 @@ function testsSection(model, { gauntlets, readings, names }, abTests) {
   const modelAbTests = abTests.filter((abTest) => [abTest.a, abTest.b].some((player) => player.startsWith(model.digest)));
   if (!gatingMatches.length && !modelAbTests.length) return null;
   return h("section", { id: "trials" }, h("h2", null, "Gating matches and A/B tests"), h("ul", { class: "running-tests" },
-    gatingMatches.map((match) => h("li", { key: match.spec.gauntlet }, h("p", null, matchPlayers(match, names), " ", h("span", { class: `verdict ${match.status}` }, match.status)),
+    gatingMatches.map((match) => h("li", { key: match.spec.gauntlet }, h("p", null, gatingLink(match, names), " ", h("span", { class: `verdict ${match.status}` }, match.status)),
       sprtBar(readings[match.spec.gauntlet]), h("p", { class: "dim" }, describeMatch(match, readings[match.spec.gauntlet])))),
     modelAbTests.map((abTest) => h("li", { key: abTest.test_id }, h("p", null, abTestLink(abTest), " ", h("span", { class: `verdict ${abTest.status}` }, abTest.status)),
-      abTest.games > 0 && intervalBar(abTest.elo_low, abTest.elo, abTest.elo_high), h("p", { class: "dim" }, describeAbTest(abTest))))));
+      abTest.games > 0 && intervalBar(abTest), h("p", { class: "dim" }, describeAbTest(abTest))))));
 }
 
 export const model = {
@@ -136,12 +129,12 @@ export const model = {
     const gameFiles = games.files.filter((gameFile) => gameFile.model === modelName(model));
     const actionLink = (kind, text) => h("a", { class: "button", href: `#${kind}/${model.digest}` }, text);
     return [
-      h("header", { class: "view-header" }, h("h1", null, rating ? `${title}: ${number(rating.elo)} ± ${number(2 * rating.stderr)} Elo` : `${title} is not rated yet`),
+      h("header", { class: "view-header" }, h("h1", null, rating ? `${title}: ${formatRating(rating)} Elo (95 % CI)` : `${title} is not rated yet`),
         h("div", { class: "actions" }, file && h("a", { class: "button", href: `#play/${encodeURIComponent(model.config)}/${modelName(model)}` }, "Play against this model"),
-          file && downloadButton(model.digest, "Download"),
+          file && modelButton(model.digest, "Download"),
           hasScope("submit") && file && actionLink("test", "Test …"),
           hasScope("admin") && model.status !== "champion" && actionLink("promote", model.status === "former" ? "Restore as champion …" : "Promote …"),
-          hasScope("admin") && file && actionLink("keep", model.kept ? "Release …" : "Keep …"))),
+          hasScope("admin") && file && actionLink("keep", model.kept ? "Unpin …" : "Pin …"))),
       h("p", { class: "dim" }, h("a", { href: `#config/${encodeURIComponent(model.config)}` }, `All models of ${model.config}`), " · ", describeStatus(model)),
       h("div", { class: "two" },
         h("section", { id: "origin" }, h("h2", null, "Provenance"), provenance(details, parents, file)),

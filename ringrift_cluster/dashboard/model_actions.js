@@ -1,4 +1,4 @@
-// Dialogs to promote, keep and test a model, and to start a tournament. Each action requires a reason.
+// Dialogs to promote, pin and test a model, and to start a tournament. Each action requires a reason.
 
 import { h } from "./dom.js";
 import { post, read, recordPath } from "./api.js";
@@ -42,10 +42,10 @@ export async function keepDialog(digest, actionForm) {
   const { model } = await read(recordPath("models", digest));
   const setKept = (keep) => (reason) => post("models/keep", { config: model.config, model: digest, keep, reason });
   return {
-    title: `${model.config} ${modelName(model)} is ${model.kept ? "kept" : "subject to normal retention"}`,
+    title: `${model.config} ${modelName(model)} is ${model.kept ? "pinned" : "not pinned"}`,
     body: [
-      h("p", null, "Keeping a model protects it from deletion, together with the files needed to reproduce it: its training games, its parent model and its code version."),
-      model.kept ? actionForm("Release", setKept(false)) : actionForm("Keep", setKept(true)),
+      h("p", null, "Pinning a model protects it from deletion, together with the files needed to reproduce it: its training games, its parent model and its code version."),
+      model.kept ? actionForm("Unpin", setKept(false)) : actionForm("Pin", setKept(true)),
     ],
   };
 }

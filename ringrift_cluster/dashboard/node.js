@@ -4,9 +4,12 @@ import { h, svg, table, withInlineCode } from "./dom.js";
 import { sparkline, timeTicks } from "./chart.js";
 import { read, recordPath } from "./api.js";
 import { withPeerDefaults } from "./api_defaults.js";
-import { describeHardware, formatHourlyPrice, unschedulableReason } from "./machines.js";
+import { withParams } from "./address.js";
+import { formatMoney } from "./cost.js";
+import { capacityUnit, formatHourlyPrice } from "./nodes.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
-import { formatBytes, formatDuration, formatMoney, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { formatBytes, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { chartWidth } from "./widgets.js";
 
 const DAY_MS = 86_400_000;
 const GPU_REFRESH_MS = 15_000;
@@ -15,7 +18,7 @@ const MAX_PAGES = 8;
 const MAX_SLOT_ROWS = 16;
 /** [color index, bar height] for each work type, so that color is not the only cue. All other types share one style. */
 const BAR_STYLES = { selfplay: [0, 16], training: [1, 20], evaluation: [2, 10] };
-const METRICS = [["cpu_busy", "CPU usage", (value) => `${number(value)} %`], ["memory_free", "Free memory", formatBytes], ["disk_free", "Free disk space", formatBytes], ["gpu_busy", "GPU usage", (value) => `${number(value)} %`], ["jobs", "Jobs", number]];
+const METRICS = [["cpu_busy", "CPU usage", (value) => `${number(value)} %`], ["memory_free", "Free memory", formatBytes], ["disk_free", "Free disk space", formatBytes], ["gpu_busy", "GPU utilization", (value) => `${number(value)} %`], ["jobs", "Jobs", number]];
 
 let finishedJobsCache = {};
 
@@ -71,7 +74,7 @@ function busyFraction(rows, from, to) {
 }
 
 function timeline(rows, from, to) {
-  const width = Math.min(document.documentElement.clientWidth - 40, 1200);
+  const width = chartWidth();
   const [left, rowHeight] = [64, 28];
   const x = (timeMs) => left + ((timeMs - from) / (to - from)) * (width - left);
   const height = rows.length * rowHeight + 24;
@@ -98,15 +101,9 @@ const legend = (rows) => [...new Set(rows.flatMap(({ bars }) => bars).map((bar) 
   return h("span", { class: "legend" }, svg("svg", { class: `key c${colorIndex}`, viewBox: "0 0 12 20", "aria-hidden": "true" }, svg("rect", { class: "bar", y: 20 - barHeight, width: 12, height: barHeight })), type);
 });
 
-function heading(peer, jobs) {
-  const { gpus, cpu_slots: slots } = peer.facts;
-  const why = unschedulableReason(peer);
-  if (why) return `${peer.peer}: ${why}`;
-  const capacity = gpus.length || slots;
-  const used = gpus.length ? gpus.filter((gpu) => jobs.some((job) => job.gpus.includes(gpu.uuid))).length : Math.min(jobs.reduce((sum, job) => sum + (job.needs.cpu_slots ?? 1), 0), slots);
-  const unit = gpus.length ? "GPU" : "CPU slot";
-  if (!capacity) return `${peer.peer} accepts no jobs`;
-  return used >= capacity ? `${peer.peer} is fully utilized` : `${number(capacity - used)} of ${pluralize(capacity, unit)} on ${peer.peer} ${capacity - used === 1 ? "is" : "are"} idle`;
+function heading(row) {
+  if (row.reason) return `${row.node_id}: ${row.reason}`;
+  return row.capacity ? `${row.node_id}: ${number(row.allocated)} of ${pluralize(row.capacity, capacityUnit(row))} allocated` : `${row.node_id} accepts no jobs`;
 }
 
 /** The GPU memory usage that the node last reported, by GPU UUID. It is fetched in the background. */
@@ -122,7 +119,7 @@ async function readGpuMemory(name) {
   dispatchEvent(new Event("draw"));
 }
 
-const gpuTable = (peer, jobs, memoryByGpu) => table(["GPU", "Usage", "Memory", "Jobs", "Temperature"], peer.facts.gpus.map((gpu, index) => [
+const gpuTable = (peer, jobs, memoryByGpu) => table(["GPU", "Utilization", "Memory", "Jobs", "Temperature"], peer.facts.gpus.map((gpu, index) => [
   `${index} ${gpu.name || gpu.uuid}`,
   [h("progress", { value: gpu.busy_percent, max: 100, "aria-label": `Usage of GPU ${index}` }), `${gpu.busy_percent} %`],
   [memoryByGpu[gpu.uuid] ? `${formatBytes(memoryByGpu[gpu.uuid].used_bytes)} of ${formatBytes(gpu.memory_bytes)}` : formatBytes(gpu.memory_bytes), gpu.foreign_bytes > 0 && h("span", { class: "dim" }, `${formatBytes(gpu.foreign_bytes)} used by other processes`)],
@@ -131,43 +128,44 @@ const gpuTable = (peer, jobs, memoryByGpu) => table(["GPU", "Usage", "Memory", "
 ]));
 
 export const node = {
-  parentView: "machines",
+  parentView: "nodes",
   sources: () => [],
   async load(name) {
     const series = METRICS.map(([key]) => `node/${name}/${key}`).join(",");
-    const [{ peer, jobs, why }, finishedJobs, history, costs] = await Promise.all([
-      readCached(recordPath("peers", name), 3), readFinishedJobs(name),
+    const [{ peer, jobs, why }, { rows: [row] }, finishedJobs, history, costs] = await Promise.all([
+      readCached(recordPath("peers", name), 4, 14), readCached(withParams("search/nodes", { node: name }), 4, 14), readFinishedJobs(name),
       readCached(`metrics/history?series=${encodeURIComponent(series)}&step=1800`, 60).catch(() => null),
       readCached("costs", 600).catch(() => null),
     ]);
     if (peer.status === "alive" && peer.facts.gpus?.length) readGpuMemory(name);
-    return { peer: withPeerDefaults(peer), jobs, why, ended: finishedJobs, history, costs };
+    return { peer: withPeerDefaults(peer), row, jobs, why, ended: finishedJobs, history, costs };
   },
-  draw(name, { peer, jobs, why, ended: finishedJobs, history, costs }) {
+  draw(name, { peer, row, jobs, why, ended: finishedJobs, history, costs }) {
     const now = store.status.clock_ms;
     const from = Math.max(now - DAY_MS, Math.min(peer.joined_at_ms, ...finishedJobs.map((job) => job.granted_at_ms), now - 60_000));
     const rows = timelineRows(peer, [...finishedJobs, ...jobs], from);
     const { facts } = peer;
-    const costRows = (costs?.rows ?? []).filter((row) => row.node === name);
-    const sum = (field) => costRows.reduce((total, row) => total + row.cost[field], 0);
+    const costRows = (costs?.rows ?? []).filter((costRow) => costRow.node === name);
+    const sum = (field) => costRows.reduce((total, { cost }) => total + cost[field], 0);
     return [
-      h("header", { class: "view-header" }, h("h1", null, heading(peer, jobs)),
-        hasScope("admin") && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain …" : "Drain …")),
+      h("header", { class: "view-header" }, h("h1", null, heading(row)),
+        hasScope("admin") && (row.capacity > 0 || peer.draining) && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain …" : "Drain …")),
+      store.status.voters.includes(name) && h("p", null, `This node is ${store.status.leader_id === name ? "the leader" : "a voter"}. `, h("a", { href: "#cluster" }, "Show its Raft state")),
       why && h("p", { class: "lead" }, withInlineCode(shortenDigests(why.sentence))),
       rows.some(({ bars }) => bars.length) && h("section", { class: "part" },
-        h("h2", null, `${number(100 * busyFraction(facts.gpus.length ? rows.slice(0, facts.gpus.length) : rows, from, now))} % busy in the last ${formatDuration(now - from)}`, h("small", null, legend(rows))),
+        h("h2", null, `${number(100 * busyFraction(facts.gpus.length ? rows.slice(0, facts.gpus.length) : rows, from, now))} % allocated in the last ${formatDuration(now - from)}`, h("small", null, legend(rows))),
         timeline(rows, from, now)),
       h("div", { class: "two" },
         h("section", null,
-          facts.gpus.length > 0 && [h("h2", null, "Current GPU usage"), gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {})],
-          h("h2", null, jobs.length ? pluralize(jobs.length, "running job") : "No running jobs"),
+          facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {})],
+          h("h2", null, jobs.length ? pluralize(jobs.length, "active job") : "No active jobs", h("small", null, h("a", { href: withParams("#jobs", { node: name }) }, "All jobs of this node"))),
           h("ul", null, jobs.map((job) => h("li", null, h("a", { href: `#job/${encodeURIComponent(job.job)}` }, job.job), h("span", { class: "dim" }, ` for ${formatDuration(now - job.granted_at_ms)}`))))),
         h("section", null, h("h2", null, sum("cent_ms") ? `Cost in the last 24 hours: ${formatMoney(sum("cent_ms") / 3_600_000)}` : "Node details"),
           h("dl", null, [
-            ["Price", formatHourlyPrice(name) || withInlineCode(`not set; to set it, run \`ringrift-node settings change machine/${name} cents=N\``)],
+            ["Price", formatHourlyPrice(row) || withInlineCode(`not set; to set it, run \`ringrift-node settings change machine/${name} cents=N\``)],
             ["Usage", costRows.length > 0 && `${formatDuration(sum("machine_ms"))} of machine time in the last 24 hours`],
             ["Last heartbeat", formatTime(toLocalTime(peer.heard_at_ms))],
-            ["Hardware", join([facts.gpus.length > 0 && describeHardware(facts), pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
+            ["Hardware", join([facts.gpus.length > 0 && row.hardware, pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
             ["Disk", facts.disk_bytes > 0 && `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`],
             ["Node", join([peer.role, facts.release, peer.address])],
             ["Labels", facts.labels.join(", ")],

@@ -6,12 +6,10 @@ import { formatList, formatTime, pluralize } from "./text.js";
 
 const stepList = (...steps) => h("ol", { class: "steps" }, steps.filter(Boolean).map((step) => h("li", null, typeof step === "string" ? withInlineCode(step) : step)));
 
-/** Return links to the current view on up to six other nodes, voters first, based on the last known node list. */
+/** Return links to the current view on some other nodes, voters first, based on the last known node list. */
 function otherNodeLinks() {
-  const { node_id: localNodeId, voters = [] } = store.status ?? {};
-  const peers = (store.peers?.peers ?? []).filter((peer) => peer.peer !== localNodeId && peer.status === "alive" && /^https?:/.test(peer.address));
-  peers.sort((a, b) => voters.includes(b.peer) - voters.includes(a.peer));
-  return peers.slice(0, 6).map((peer) => [h("a", { class: "button", href: `${peer.address}/${location.hash}` }, peer.peer), " "]);
+  const otherNodes = Object.entries(store.nodes?.summary.addresses ?? {}).filter(([name, address]) => name !== store.status.node_id && /^https?:/.test(address));
+  return otherNodes.map(([name, address]) => [h("a", { class: "button", href: `${address}/${location.hash}` }, name), " "]);
 }
 
 function requestErrorBanner({ status, message }) {
@@ -28,11 +26,15 @@ function requestErrorBanner({ status, message }) {
   ];
 }
 
-function noLeaderBanner({ voters, voters_heard: reachableVoters }) {
-  const voterStates = store.voters?.voters ?? voters.map((name) => ({ node_id: name, state: reachableVoters.includes(name) ? "heard" : "silent" }));
-  const unreachable = voterStates.filter((voter) => voter.state === "silent").map((voter) => voter.node_id);
-  const missingForQuorum = Math.floor(voters.length / 2) + 1 - (voters.length - unreachable.length);
-  const since = formatTime(Math.min(store.lastLeaderMs || Infinity, Date.now() - Math.min(store.status.contact_age_ms, 1e11)));
+const lastLeaderContactMs = () => Date.now() - Math.min(store.status.contact_age_ms, 1000 * store.status.uptime_seconds);
+
+function noLeaderBanner() {
+  if (!store.quorum) return [h("h1", null, "This node knows of no leader"), stepList("Run `ringrift-node voters list` to check each voter.")];
+  const { voters, leader_id: leader, tolerated_failures: margin } = store.quorum;
+  if (leader) return [h("h1", null, `This node is not in contact with the leader, ${leader}`), stepList(["If this lasts, open the dashboard on another node: ", otherNodeLinks()])];
+  const unreachable = voters.filter((voter) => !voter.healthy).map((voter) => voter.node_id);
+  const missingForQuorum = -margin;
+  const since = formatTime(Math.min(store.lastLeaderMs || Infinity, lastLeaderContactMs()));
   if (missingForQuorum <= 0) {
     return [
       h("h1", null, `No leader has been elected since ${since}`),
@@ -53,11 +55,12 @@ function noLeaderBanner({ voters, voters_heard: reachableVoters }) {
 /**
  * Return the banner's heading, recovery steps and links, or null if this node responds and the cluster has a leader.
  */
-export function outageBanner() {
+export function outageBanner(isViewLive) {
   const { status, error } = store;
   if (error?.status === 401) {
     return [h("h1", null, "This node requires an API token"), h("p", null, error.message, " ", h("a", { class: "button", href: "#token" }, "Enter a token"))];
   }
-  const banner = error ? requestErrorBanner(error) : status && !status.leader_id ? noLeaderBanner(status) : null;
-  return banner && [banner, status && h("p", { class: "dim" }, `Showing the last known state, as of ${formatTime(error ? store.lastResponseMs : store.lastLeaderMs || Date.now())}.`)];
+  const banner = error ? requestErrorBanner(error) : status && !status.leader_id ? noLeaderBanner() : null;
+  return banner && [banner, status && !isViewLive && h("p", { class: "dim" }, `Showing the last known state, as of ${formatTime(error ? store.lastResponseMs : Math.min(store.lastLeaderMs || Infinity, lastLeaderContactMs()))}. `,
+    !error && h("a", { href: "#cluster" }, "Show the current state of the voters"))];
 }

@@ -161,7 +161,7 @@ function boardSection() {
       h("button", { "aria-pressed": String(showHints), onclick: () => { showHints = !showHints; redraw(); } }, "Show hints"),
       Array.from({ length: playerCount }, (_, index) => h("button", { key: `as ${index}`, onclick: () => startGame(game.address, index + 1) }, index ? `New game as player ${index + 1}` : "New game, you move first"))),
     turn.value && h("ul", { class: "expected", "aria-label": game.result ? "Result" : "Expected score" }, scoreBars(turn.value, (player) => (playerCount > 2 && player !== game.player ? `player ${player}` : playerLabel(player)))),
-    userScores.filter((value) => value !== null).length > 2 && [h("h3", null, "Your expected score by move"), sparkline(userScores, "Your expected score")],
+    userScores.filter((value) => value !== null).length > 2 && [h("h2", null, "Your expected score by move"), sparkline(userScores, "Your expected score")],
     h("p", { class: "dim" }, "Click a highlighted cell, or select it with the arrow keys and press Enter. Press Backspace to undo a move."));
 }
 

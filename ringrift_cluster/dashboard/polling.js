@@ -1,52 +1,46 @@
 // Polls the node and caches its responses, with as few requests as possible.
 //
-// Each poll fetches the status and any new events. Every other data source is refetched when an event indicates that it
-// has changed, and otherwise at a longer interval. A hidden tab sends no requests.
+// Each poll fetches only the status. Every other data source is refetched after the status has shown a new event, and
+// otherwise at a longer interval. A hidden tab sends no requests.
 
 import { ApiError, read, readLines, recordPath } from "./api.js";
-import { withJobDefaults, withPeerDefaults, withWorkDefaults } from "./api_defaults.js";
+import { withWorkDefaults } from "./api_defaults.js";
 
-export const POLL_INTERVAL_MS = 4_000;
+export const POLL_INTERVAL_MS = 5_000;
+export const ACTIVE_JOBS = "pending,starting,running";
 const MAX_EVENTS = 80;
-// Number of past events to fetch at startup, so that some remain after routine events are filtered out.
-const INITIAL_EVENT_COUNT = 800;
+// Maximum number of past events to fetch, so that some remain after routine events are filtered out.
+const MAX_FETCHED_EVENTS = 800;
 // A response of this size doubles the polling interval of its data source, which limits the load on a large cluster.
-const LARGE_RESPONSE_BYTES = 200_000;
+const LARGE_RESPONSE_BYTES = 20_000;
+// A search that examines this many rows adds one second to its polling interval.
+const SCANNED_ROWS_PER_S = 1_000;
+const MAX_CACHED_RESPONSES = 30;
 
-const EXPERIMENT_EVENTS = /^(Plan|Meeting|Match|Search|Work)/;
-// Maximum number of pages to fetch for one list. A page has at most 1,000 records.
-const MAX_PAGES = 10;
-// The shared data sources. A source is refetched after `minIntervalS` if an event that matches `invalidatedBy` has
-// occurred, and otherwise after `maxIntervalS`. `defaults` maps list fields to the functions that fill in their omitted
-// values. `pagedField` is a list field whose further pages are fetched too.
+// The shared data sources. A source is refetched after `minIntervalS` if an event has occurred since it was last
+// fetched, and otherwise after `maxIntervalS`.
 const SOURCES = {
-  history: { path: "metrics/history?step=900", minIntervalS: 60, maxIntervalS: 60 },
-  rights: { path: "tokens/own", minIntervalS: 60, maxIntervalS: 600 },
-  peers: { path: "peers?limit=1000", minIntervalS: 12, maxIntervalS: 20, invalidatedBy: /^(Peer|Gpu)/, defaults: { peers: withPeerDefaults } },
-  fleet: { path: "fleet", minIntervalS: 60, maxIntervalS: 300, invalidatedBy: /^(Peer|Setting)/ },
-  jobs: { path: "jobs?limit=1000", minIntervalS: 8, maxIntervalS: 30, invalidatedBy: /^(Work|Job)/, defaults: { active_jobs: withJobDefaults }, pagedField: "active_jobs" },
-  pending: { path: "work/pending?limit=40", minIntervalS: 8, maxIntervalS: 60, invalidatedBy: /^Work/, defaults: { items: withWorkDefaults } },
-  champions: { path: "elo/history?champions=true&most=200", minIntervalS: 20, maxIntervalS: 300, invalidatedBy: /^(Model|Gauntlet|Match|Promotion|Candidate|Work)/ },
-  tests: { path: "gauntlet/results?status=running&limit=12", minIntervalS: 12, maxIntervalS: 120, invalidatedBy: /^(Gauntlet|Work|Model)/ },
-  gauntlets: { path: "gauntlet/results?limit=30", minIntervalS: 12, maxIntervalS: 120, invalidatedBy: /^(Gauntlet|Work|Model)/ },
-  pipeline: { path: "pipeline/status", minIntervalS: 30, maxIntervalS: 60, invalidatedBy: /^(Work|Model)/ },
-  costs: { path: "costs", minIntervalS: 600, maxIntervalS: 600 },
-  tournaments: { path: "tournament/list?limit=6", minIntervalS: 30, maxIntervalS: 120, invalidatedBy: EXPERIMENT_EVENTS },
-  abtests: { path: "abtest/list?limit=6", minIntervalS: 30, maxIntervalS: 120, invalidatedBy: EXPERIMENT_EVENTS },
-  searches: { path: "cmaes/status?limit=6", minIntervalS: 30, maxIntervalS: 120, invalidatedBy: EXPERIMENT_EVENTS },
+  rights: { title: "permissions", path: "tokens/own", minIntervalS: 600, maxIntervalS: 600 },
+  nodes: { title: "nodes", path: "search/nodes?sort=idle&descending=true&limit=3&explain=3", minIntervalS: 9, maxIntervalS: 60 },
+  trends: { title: "trend alerts", path: "metrics/history?series=jobs&from=-60", minIntervalS: 120, maxIntervalS: 120 },
+  history: { title: "metric history", path: "metrics/history?step=900", minIntervalS: 60, maxIntervalS: 60 },
+  jobs: { title: "jobs", path: `search/jobs?status=${ACTIVE_JOBS}&limit=12`, minIntervalS: 9, maxIntervalS: 30 },
+  pending: { title: "queue", path: "work/pending?limit=40", minIntervalS: 9, maxIntervalS: 60 },
+  champions: { title: "ratings", path: "elo/history?champions=true&most=200", minIntervalS: 20, maxIntervalS: 300 },
+  tests: { title: "gating matches", path: "gauntlet/results?status=running&limit=12", minIntervalS: 14, maxIntervalS: 120 },
+  pipeline: { title: "pipeline status", path: "pipeline/status", minIntervalS: 30, maxIntervalS: 60 },
+  costs: { title: "costs", path: "costs", minIntervalS: 120, maxIntervalS: 600 },
+  tournaments: { title: "tournaments", path: "tournament/list?limit=6", minIntervalS: 30, maxIntervalS: 120 },
+  searches: { title: "parameter searches", path: "cmaes/status?limit=6", minIntervalS: 30, maxIntervalS: 120 },
 };
-/** Data sources that every view needs, for the alerts and for the links to other nodes. */
-const COMMON_SOURCES = ["history", "rights", "peers", "fleet"];
 
 /**
  * All data fetched so far.
  *
- * Each key of SOURCES holds that source's latest response. `waitReasons` is keyed by work type and `idleReasons` by
- * node. `voters` is set only while there is no leader. `error` is the error of the last poll, if it failed.
+ * Each key of SOURCES holds that source's latest response. `waitReasons` is keyed by work type. `quorum` is set only
+ * while there is no leader. `error` is the error of the last poll, if it failed.
  */
-export const store = {
-  status: null, events: [], notable: [], waitReasons: {}, idleReasons: {}, voters: null, unsupported: new Set(), error: null, lastResponseMs: 0, lastLeaderMs: 0,
-};
+export const store = { status: null, events: [], notable: [], waitReasons: {}, quorum: null, error: null, lastResponseMs: 0, lastLeaderMs: 0 };
 
 /** Convert a cluster timestamp to the browser's clock. */
 export const toLocalTime = (atMs) => Date.now() - ((store.status?.clock_ms ?? atMs) - atMs);
@@ -54,67 +48,55 @@ export const toLocalTime = (atMs) => Date.now() - ((store.status?.clock_ms ?? at
 /** Return whether an event is not routine. Routine events occur for every job, and the counters summarize them. */
 const isNotable = ({ kind }) => !/^(Work(Queued|Claimed|Started|Completed|Returned)|ArtifactRegistered|CheckpointSaved|JobStopping|JobReleased)$/.test(kind);
 
-const lastFetches = {};
-const staleSources = new Set(Object.keys(SOURCES));
+/** For each source: when it was last requested and received, the last event at that time, and the last error. */
+const fetches = {};
 
-/** Fetch a path, and append up to MAX_PAGES pages in total to the list in `pagedField`. */
-async function readAllPages(path, pagedField) {
-  const response = await read(path);
-  for (let pageCount = 1; pagedField && response.next && pageCount < MAX_PAGES; pageCount += 1) {
-    const nextPage = await read(`${path}&after=${encodeURIComponent(response.next)}`);
-    response[pagedField].push(...nextPage[pagedField]);
-    response.next = nextPage.next;
-  }
-  return response;
-}
+/** Return when a source was last received, on the browser's clock. */
+export const receivedAtMs = (name) => fetches[name]?.receivedMs;
+
+/** Return the sources whose last request failed, as {title, receivedMs, error}. */
+export const failedSources = (sources) => sources.filter((name) => fetches[name]?.error).map((name) => ({ ...fetches[name], title: SOURCES[name].title }));
+
+/** Return the sources to poll for a view. Every view shows alerts, and a follower gets the trend alerts from a voter. */
+export const withCommonSources = (sources) => ["rights", "nodes", ...(store.status?.role === "follower" ? ["trends"] : []), ...sources];
 
 async function refresh(name, nowMs) {
-  const { path, defaults = {}, pagedField } = SOURCES[name];
-  lastFetches[name] = { atMs: nowMs, intervalFactor: lastFetches[name]?.intervalFactor ?? 1 };
-  staleSources.delete(name);
+  const record = { intervalFactor: 1, ...fetches[name], atMs: nowMs, eventSeq: store.status.event_seq };
+  fetches[name] = record;
   try {
-    const response = await readAllPages(path, pagedField);
-    lastFetches[name].intervalFactor = 1 + JSON.stringify(response).length / LARGE_RESPONSE_BYTES;
-    for (const [field, withDefaults] of Object.entries(defaults)) response[field] = response[field].map(withDefaults);
+    const response = await read(SOURCES[name].path);
+    if (name === "pending") response.items = response.items.map(withWorkDefaults);
     store[name] = response;
+    // A cached node table can be older than the last event, so it is requested again until it has caught up.
+    const isBehind = name === "nodes" && response.summary.at_ms < lastEventClockMs;
+    Object.assign(record, { receivedMs: nowMs, error: null, intervalFactor: 1 + JSON.stringify(response).length / LARGE_RESPONSE_BYTES }, isBehind && { eventSeq: -1 });
   } catch (error) {
-    // One slow request does not mean that the node is down. The source is fetched again at its next interval.
-    if (error.name === "TimeoutError") return;
-    if (!(error instanceof ApiError)) throw error;
-    // A node of an older release may not have this route, so stop polling it.
-    if ([404, 405, 410].includes(error.status)) store.unsupported.add(name);
-    else if (error.status === 401) throw error;
+    // One failed or slow request does not mean that the node is down.
+    if (error.status === 401 || !(error instanceof ApiError || error.name === "TimeoutError")) throw error;
+    record.error = error;
   }
 }
 
 function isDue(name, nowMs) {
-  const lastFetch = lastFetches[name];
-  if (!lastFetch) return true;
+  const record = fetches[name];
+  if (!record) return true;
   const { minIntervalS, maxIntervalS } = SOURCES[name];
-  return nowMs - lastFetch.atMs >= 1000 * lastFetch.intervalFactor * (staleSources.has(name) ? minIntervalS : maxIntervalS);
+  const intervalS = record.error ? Math.min(minIntervalS, 30) : record.eventSeq === store.status.event_seq ? maxIntervalS : minIntervalS;
+  return nowMs - record.atMs >= 1000 * record.intervalFactor * intervalS;
 }
+
+/** The cluster time at which the dashboard first saw the current event number. */
+let lastEventClockMs = 0;
 
 async function readEvents() {
-  const lastSeq = store.events[0]?.seq;
-  const events = await readLines(lastSeq === undefined ? `events?last=${INITIAL_EVENT_COUNT}` : `events?since=${lastSeq}`);
-  for (const event of events) {
-    for (const [name, { invalidatedBy }] of Object.entries(SOURCES)) if (invalidatedBy?.test(event.kind)) staleSources.add(name);
-    for (const [type, { work }] of Object.entries(store.waitReasons)) if (event.key === work) delete store.waitReasons[type];
-  }
+  const lastSeq = store.events[0]?.seq ?? 0;
+  if (lastSeq === store.status.event_seq) return;
+  const isContinuous = lastSeq > 0 && lastSeq < store.status.event_seq && store.status.event_seq - lastSeq < MAX_FETCHED_EVENTS;
+  const events = await readLines(isContinuous ? `events?since=${lastSeq}` : `events?last=${MAX_FETCHED_EVENTS}`);
+  for (const [type, { work }] of Object.entries(store.waitReasons)) if (events.some((event) => event.key === work)) delete store.waitReasons[type];
   events.reverse();
-  store.events = [...events, ...store.events].slice(0, MAX_EVENTS);
-  store.notable = [...events.filter(isNotable), ...store.notable].slice(0, MAX_EVENTS);
-}
-
-/** Fetch the reason why each of the given nodes has unused capacity. */
-async function readIdleReasons(names, nowMs) {
-  for (const name of Object.keys(store.idleReasons)) if (!names.includes(name)) delete store.idleReasons[name];
-  for (const name of names) {
-    const intervalMs = 30_000 * Math.max(1, (store.status?.total_peers ?? 0) / 100);
-    if (nowMs - (store.idleReasons[name]?.atMs ?? 0) < intervalMs) continue;
-    const { why } = await read(recordPath("peers", name));
-    store.idleReasons[name] = { atMs: nowMs, sentence: why?.sentence ?? "" };
-  }
+  store.events = [...events, ...(isContinuous ? store.events : [])].slice(0, MAX_EVENTS);
+  store.notable = [...events.filter(isNotable), ...(isContinuous ? store.notable : [])].slice(0, MAX_EVENTS);
 }
 
 /** Fetch the wait reason of the first pending item of each work type. */
@@ -123,37 +105,35 @@ async function readWaitReasons(nowMs) {
   for (const item of store.pending?.items ?? []) firstItemByType[item.spec.work_type] ??= item.spec.work;
   for (const [type, work] of Object.entries(firstItemByType)) {
     const cached = store.waitReasons[type];
-    const intervalMs = 30_000 * Math.max(1, (store.status?.total_peers ?? 0) / 200);
+    const intervalMs = 30_000 * Math.max(1, store.status.total_peers / 100);
     if (cached && (cached.work === work ? nowMs - cached.atMs < intervalMs : nowMs - cached.atMs < intervalMs / 3)) continue;
-    const { why } = await read(`work/~${encodeURIComponent(work)}`);
-    if (why.status === "pending") {
-      store.waitReasons[type] = { work, atMs: nowMs, sentence: why.sentence };
-    } else {
-      // The item has left the queue since the queue was last fetched.
-      delete store.waitReasons[type];
-      staleSources.add("pending");
-    }
+    const { why } = await read(recordPath("work", work));
+    // The item may have left the queue since the queue was last fetched.
+    if (why.status === "pending") store.waitReasons[type] = { work, atMs: nowMs, sentence: why.sentence };
+    else delete store.waitReasons[type];
   }
 }
 
-/** Poll the status, the events and the data sources that are due, and fetch idle reasons for `getIdleNodes()`. */
-export async function poll(sources, getIdleNodes = () => []) {
+/** Poll the status and the data sources that are due. The pseudo-source "events" selects the event list. */
+export async function poll(sources) {
   const nowMs = Date.now();
   try {
-    store.status = await read("status");
+    const previousSeq = store.status?.event_seq;
+    store.status = await read("status?loops=false");
     store.lastResponseMs = nowMs;
-    if (store.status.leader_id) [store.voters, store.lastLeaderMs] = [null, nowMs];
-    else store.voters = await read("raft/voters").catch(() => null);
-    await readEvents().catch((error) => {
-      // The node has reached its stream limit, for example because users follow logs. The next poll catches up.
-      if (error.status !== 429) throw error;
-    });
-    const dueSources = [...COMMON_SOURCES, ...sources].filter((name) => !store.unsupported.has(name) && isDue(name, nowMs));
-    await Promise.all(dueSources.map((name) => refresh(name, nowMs)));
+    if (previousSeq !== undefined && previousSeq !== store.status.event_seq) lastEventClockMs = store.status.clock_ms;
+    if (store.status.leader_id) [store.quorum, store.lastLeaderMs] = [null, nowMs];
+    else store.quorum = await readCached("raft/quorum", 4).catch(() => null);
+    await Promise.all(withCommonSources(sources).filter((name) => name !== "events" && isDue(name, nowMs)).map((name) => refresh(name, nowMs)));
+    if (sources.includes("events")) {
+      await readEvents().catch((error) => {
+        // The node has reached its stream limit, for example because users follow logs. The next poll catches up.
+        if (error.status !== 429) throw error;
+      });
+    }
     store.error = null;
-    // Ignore errors, because the item or node may have been removed in the meantime.
+    // Ignore errors, because the item may have been removed in the meantime.
     if (sources.includes("pending")) await readWaitReasons(nowMs).catch(() => {});
-    await readIdleReasons(getIdleNodes(), nowMs).catch(() => {});
   } catch (error) {
     store.error = error;
   }
@@ -161,21 +141,31 @@ export async function poll(sources, getIdleNodes = () => []) {
 
 const responseCache = new Map();
 
-/** Fetch a path, or return its cached response if that is less than `maxAgeS` old. Detail views use this function. */
-export async function readCached(path, maxAgeS) {
+/**
+ * Fetch a path, or return its cached response if that is less than `maxAgeS` old. If no event has occurred since the
+ * request, the limit is `quietMaxAgeS` instead. Searches of large tables are cached longer.
+ */
+export async function readCached(path, maxAgeS, quietMaxAgeS = maxAgeS) {
   const cached = responseCache.get(path);
-  if (cached && Date.now() - cached.atMs < 1000 * maxAgeS) return cached.value;
-  const value = await read(path);
+  const eventSeq = store.status?.event_seq;
+  if (cached && (cached.isPending || Date.now() - cached.atMs < 1000 * (cached.extraAgeS + (cached.eventSeq === eventSeq ? quietMaxAgeS : maxAgeS)))) return cached.response;
+  const entry = { eventSeq, isPending: true, response: read(path) };
   responseCache.delete(path);
-  responseCache.set(path, { atMs: Date.now(), value });
-  if (responseCache.size > 20) responseCache.delete(responseCache.keys().next().value);
-  return value;
+  responseCache.set(path, entry);
+  if (responseCache.size > MAX_CACHED_RESPONSES) responseCache.delete(responseCache.keys().next().value);
+  try {
+    const value = await entry.response;
+    Object.assign(entry, { isPending: false, atMs: Date.now(), extraAgeS: (value.scanned ?? 0) / SCANNED_ROWS_PER_S });
+    return value;
+  } catch (error) {
+    responseCache.delete(path);
+    throw error;
+  }
 }
 
 /** Clear the caches so that the next poll refetches every data source. Call this after an action or a token change. */
 export function invalidateCaches() {
-  for (const name of Object.keys(SOURCES)) staleSources.add(name);
-  for (const name of Object.keys(lastFetches)) delete lastFetches[name];
+  for (const record of Object.values(fetches)) record.atMs = 0;
   responseCache.clear();
 }
 

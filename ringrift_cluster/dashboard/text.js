@@ -63,5 +63,21 @@ export function formatTime(ms) {
  */
 export const formatTimeTick = (ms, step) => (step >= 86_400_000 || TIME_FORMAT.format(ms) === "00:00" ? DATE_FORMAT.format(ms) : TIME_FORMAT.format(ms));
 
-/** Format an amount in cents, such as "35 cents" or "12.50". Prices have no currency. */
-export const formatMoney = (cents) => (cents < 100 ? `${Number(cents.toPrecision(2))} cents` : new Intl.NumberFormat("en", { minimumFractionDigits: 2, maximumFractionDigits: 2 }).format(cents / 100));
+// The server clamps Elo differences to this magnitude, so an interval that reaches it is unbounded on that side.
+export const UNBOUNDED_ELO = 2_000;
+
+/** Return the half-width of the 95 % confidence interval for a standard error. */
+export const margin95 = (stderr) => 1.96 * stderr;
+export const intervalLabel = (confidence = 0.95) => `${Number((100 * confidence).toFixed(1))} % CI`;
+
+/** Format a rating with its 95 % interval, such as "1,022 ± 131". The caller labels the interval. */
+export const formatRating = ({ elo, stderr }) => `${number(elo)} ± ${number(margin95(stderr))}`;
+
+/** Format an Elo difference with its labelled confidence interval. */
+export function formatEloDifference({ elo, elo_low: low, elo_high: high, confidence }) {
+  const label = intervalLabel(confidence);
+  if (high >= UNBOUNDED_ELO && low <= -UNBOUNDED_ELO) return "too few games for an Elo estimate";
+  if (high >= UNBOUNDED_ELO) return `at least ${signed(low)} Elo (${label})`;
+  if (low <= -UNBOUNDED_ELO) return `at most ${signed(high)} Elo (${label})`;
+  return `${signed(elo)} Elo (${label}: ${signed(low)} to ${signed(high)})`;
+}

@@ -17,16 +17,18 @@ function matchItem(match, playerName) {
   return h("li", { class: match.status, title: match.note || null }, side(match.a, match.points_a), side(match.b, match.points_b));
 }
 
+export const tournamentTitle = ({ config, format, description }) => `${config} ${format}${description ? `: ${description}` : " tournament"}`;
+
 export async function tournamentDialog(id, actionForm) {
   const tournament = await read(`tournament/bracket?tournament_id=${encodeURIComponent(id)}`);
   const playerName = (player) => tournament.names[player] ?? shortenDigests(player);
   return {
-    title: id,
+    title: tournamentTitle(tournament),
     live: tournament.status === "running",
     body: [
-      h("p", { class: "lead" }, join([tournament.config, tournament.format, tournament.status, tournament.winner && `${playerName(tournament.winner)} won`, tournament.reason, `${tournament.matches_done} of ${tournament.matches.filter((match) => match.a !== "" && match.b !== "").length} matches finished`]), tournament.description && h("br"), tournament.description),
+      h("p", { class: "lead" }, join([id, tournament.status, tournament.winner && `${playerName(tournament.winner)} won`, tournament.reason, `${tournament.matches_done} of ${tournament.matches.filter((match) => match.a !== "" && match.b !== "").length} matches finished`])),
       h("table", null,
-        h("thead", null, h("tr", null, ["", "Player", "Points", "Won–drawn–lost", "Elo"].map((title, n) => h("th", { scope: "col", class: n > 1 ? "number" : null }, title)))),
+        h("thead", null, h("tr", null, ["Rank", "Player", "Points", "Won–drawn–lost", "Elo (95 % CI)"].map((title, n) => h("th", { scope: "col", class: n > 1 ? "number" : null }, title)))),
         h("tbody", null, tournament.standings.map((standing) => h("tr", null,
           h("td", null, standing.place), h("td", null, playerName(standing.player), standing.note && h("span", { class: "dim" }, standing.note)),
           h("td", { class: "number" }, standing.points), h("td", { class: "number" }, `${standing.won}–${standing.drawn}–${standing.lost}`),

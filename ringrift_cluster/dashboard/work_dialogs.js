@@ -1,19 +1,12 @@
-// Dialogs for a work item, for a job and its log, and for draining a node.
+// Dialogs for a work item, for stopping a job and for draining a node.
 
 import { h, table, withInlineCode } from "./dom.js";
-import { post, read, readText, recordPath } from "./api.js";
-import { hasScope, store } from "./polling.js";
+import { post, read, recordPath } from "./api.js";
+import { hasScope } from "./polling.js";
 import { withWorkDefaults } from "./api_defaults.js";
-import { jobProgress } from "./queue.js";
-import { formatCounts, formatDuration, join, number, shortenDigests } from "./text.js";
-
-const LOG_LINES = 400;
-
-const link = (kind, name) => h("a", { href: `#${kind}/${encodeURIComponent(name)}` }, shortenDigests(name));
-const ago = (ms) => (ms ? `${formatDuration((store.status?.clock_ms ?? ms) - ms)} ago` : "");
-
-/** Render [name, value] pairs as a definition list, omitting pairs without a value. */
-const definitionList = (rows) => h("dl", null, rows.filter(([, value]) => value).map(([name, value]) => [h("dt", null, name), h("dd", null, value)]));
+import { jobStatus } from "./jobs.js";
+import { formatCounts, join, number, shortenDigests } from "./text.js";
+import { ago, definitionList, link } from "./widgets.js";
 
 /** Build the dialog that drains or undrains a node. */
 export async function drainDialog(name, actionForm) {
@@ -49,7 +42,7 @@ export async function workDialog(name, actionForm) {
         ["Counters", formatCounts(item.counts)],
         ["Last error", item.error_class && `${item.error_class}: ${item.reason}`],
       ]),
-      jobs.length > 0 && [h("h3", null, "Jobs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [link("job", job.job), link("node", job.peer), job.error || job.actual]))],
+      jobs.length > 0 && [h("h3", null, "Jobs and their logs"), table(["Job", "Node", "Outcome"], jobs.map((job) => [link("job", job.job), link("node", job.peer), [jobStatus(job.actual), h("span", { class: "dim" }, job.error.split("\n")[0])]]))],
       hasScope("submit") && (isUnfinished
         ? actionForm("Cancel", (reason) => post("work/cancel", { work_id: name, reason }), { danger: true })
         : status !== "completed" && actionForm("Retry", (reason) => post("work/retry", { work_id: name, reason }))),
@@ -57,27 +50,14 @@ export async function workDialog(name, actionForm) {
   };
 }
 
-export async function jobDialog(name, actionForm) {
-  const [{ job }, log] = await Promise.all([
-    read(recordPath("jobs", name)),
-    readText(`${recordPath("jobs", name)}/log?tail=${LOG_LINES}`).catch((error) => error),
-  ]);
-  const live = ["pending", "starting", "running"].includes(job.actual);
-  const progress = jobProgress(job);
+export async function stopDialog(name, actionForm) {
+  const { job } = await read(recordPath("jobs", name));
+  const stop = async (reason) => {
+    await post("work/stop", { job: name, fence: job.fence, reason });
+    return `#job/${encodeURIComponent(name)}`;
+  };
   return {
-    title: name,
-    live,
-    body: [
-      definitionList([
-        ["Work item", [link("work", job.work), ` ${join([job.work_type, job.config])}`]],
-        ["Node", link("node", job.peer)],
-        ["State", job.error ? `${job.actual}: ${job.error}` : job.actual],
-        ["Progress", progress ? `${number(progress[0])} of ${number(progress[1])} ${progress[2]}` : formatCounts(job.counts)],
-        ["Metrics", Object.entries(job.metrics).map(([key, value]) => `${key} ${value}`).join(", ")],
-        ["Placement", shortenDigests(job.placed)],
-      ]),
-      log instanceof Error ? h("p", { class: "empty" }, `The job log is unavailable: ${log.message}`) : h("pre", { tabindex: 0, "aria-label": `Log of ${name}` }, log || "The job has produced no output yet."),
-      live && hasScope("submit") && actionForm("Stop", (reason) => post("work/stop", { job: name, fence: job.fence, reason }), { danger: true }),
-    ],
+    title: `Stop ${name}`,
+    body: [h("p", null, "The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued."), actionForm("Stop", stop, { danger: true })],
   };
 }

@@ -1,10 +1,10 @@
-"""Measures the load that open dashboards put on a voter.
+"""Measures the size of the dashboard's first load, and the load that open dashboards put on an idle voter.
 
     python -m tests.bench dashboard
 
-A real browser keeps the dashboard open for one minute. Many concurrent clients then replay its requests, each from a
-different offset. The cluster has 40 machines that accept work but never start it, which produces a steady stream of
-events.
+The cluster has simulated machines that are assigned jobs but never start them, and it is paused before the measurement.
+A real browser keeps the dashboard open. Many concurrent clients then replay its API requests, each from a different
+offset. The replay includes the requests of the first load, as if every user reloaded the dashboard once per period.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ import argparse
 import asyncio
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import httpx
+from selenium import webdriver
 
 from ringrift_cluster.config import settings_profiles
 from statemachine.commands import decode_command
@@ -27,93 +30,104 @@ from tests.bench.feed import cpu_percent
 from tests.dashboard.conftest import new_browser
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
-MACHINES = 40
 GIB = 2**30
+BATCH_SIZE = 100
+HEARTBEAT_INTERVAL_S = 10
 
-#: (seconds from the start, path, bytes received)
-Requests = list[tuple[float, str, int]]
+
+class Request(NamedTuple):
+    at_s: float
+    path: str
+    transferred_bytes: int
+
+    @property
+    def is_static(self) -> bool:
+        return self.path == "/" or self.path.startswith("/dashboard/")
 
 
-def populate(voter: NodeProcess) -> None:
+def add_machines(voter: NodeProcess, names: list[str]) -> None:
     eventually(lambda: voter.get("/status")["feature_level"] > 1, "the feature level of the settings")
-    voter.propose(*(decode_command(one) for one in settings_profiles.commands(settings_profiles.Profile.FLEET)))
-    gpus = [tuple(Gpu(f"GPU-{n}-{k}", "NVIDIA H100 80GB HBM3", 80 * GIB) for k in range(4)) for n in range(MACHINES)]
-    voter.propose(
-        *(
-            JoinPeer(f"gpu-{n}", 1, "b", "follower", "", PeerFacts(cpu_slots=32, ram_bytes=256 * GIB, gpus=gpus[n]))
-            for n in range(MACHINES)
-        )
+    voter.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
+    joins = []
+    for name in names:
+        gpus = tuple(Gpu(f"GPU-{name}-{index}", "NVIDIA H100 80GB HBM3", 80 * GIB) for index in range(4))
+        joins.append(JoinPeer(name, 1, "b", "follower", "", PeerFacts(cpu_slots=32, ram_bytes=256 * GIB, gpus=gpus)))
+    for first in range(0, len(joins), BATCH_SIZE):
+        voter.propose(*joins[first : first + BATCH_SIZE])
+
+
+def send_heartbeats(voter: NodeProcess, names: list[str], finished: threading.Event) -> None:
+    while not finished.wait(HEARTBEAT_INTERVAL_S):
+        voter.propose(RecordHeartbeats(tuple(Beat(name, 1) for name in names)))
+
+
+def recorded_requests(browser: webdriver.Chrome) -> list[Request]:
+    entries = browser.execute_script(
+        "return [...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
+        ".map((entry) => [entry.startTime / 1000, entry.name, entry.transferSize])"
     )
+    return [
+        Request(at_s, urlsplit(url)._replace(scheme="", netloc="", fragment="").geturl(), size)
+        for at_s, url, size in entries
+    ]
 
 
-def watch(url: str, seconds: float) -> tuple[Requests, int]:
-    """Return the requests that an open dashboard makes and the size of its static files."""
-    with new_browser() as browser:
-        browser.get(url)
-        threading.Event().wait(seconds)
-        entries = browser.execute_script(
-            "return [...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]"
-            ".map((one) => [one.startTime / 1000, one.name, one.transferSize])"
-        )
-    asked = [(at, urlsplit(name)._replace(scheme="", netloc="").geturl(), size) for at, name, size in entries]
-    files = [size for _, path, size in asked if path == "/" or path.startswith("/dashboard/")]
-    return [one for one in asked if one[1] != "/" and not one[1].startswith("/dashboard/")], sum(files)
+async def replay(url: str, requests: list[Request], pages: int, seconds: float) -> Counter[int]:
+    """Send the requests from many clients, and return the number of responses with each status."""
+    statuses: Counter[int] = Counter()
 
-
-async def replay(url: str, asked: Requests, pages: int, seconds: float) -> Counter[int]:
-    """Ask the same from many pages; returns how many answers had which status."""
-    found: Counter[int] = Counter()
-
-    async def page(number: int) -> None:
+    async def run_page(number: int) -> None:
         loop = asyncio.get_running_loop()
-        began, skipped = loop.time(), seconds * number / pages
-        turned = [((at - skipped) % seconds, path) for at, path, _ in asked]
+        started_s, offset_s = loop.time(), seconds * number / pages
+        schedule = sorted(((request.at_s - offset_s) % seconds, request.path) for request in requests)
         async with httpx.AsyncClient(base_url=url, trust_env=False, timeout=30) as http:
-            for at, path in sorted(turned):
-                await asyncio.sleep(max(began + at - loop.time(), 0))
-                found[(await http.get(path)).status_code] += 1
+            for at_s, path in schedule:
+                await asyncio.sleep(max(started_s + at_s - loop.time(), 0))
+                statuses[(await http.get(path)).status_code] += 1
 
-    await asyncio.gather(*(page(number) for number in range(pages)))
-    return found
+    await asyncio.gather(*map(run_page, range(pages)))
+    return statuses
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench dashboard", description=__doc__)
+    parser.add_argument("--machines", type=int, default=500)
     parser.add_argument("--pages", type=int, default=50)
-    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--seconds", type=float, default=120)
+    parser.add_argument("--view", default="strength")
     options = parser.parse_args()
-    with TemporaryDirectory() as folder:
+    names = [f"gpu-{number}" for number in range(options.machines)]
+    finished = threading.Event()
+    with TemporaryDirectory() as folder, ThreadPoolExecutor() as threads, new_browser() as browser:
         cluster = TestCluster(Path(folder), voters=1, followers=0)
-        over = threading.Event()
         try:
             cluster.start()
             voter = cluster.leader()
-            populate(voter)
-
-            def beat() -> None:
-                while not over.wait(10):
-                    voter.propose(RecordHeartbeats(tuple(Beat(f"gpu-{n}", 1) for n in range(MACHINES))))
-
-            beating = threading.Thread(target=beat)
-            beating.start()
-            asked, size = watch(voter.url, options.seconds)
+            add_machines(voter, names)
+            threads.submit(send_heartbeats, voter, names, finished)
+            eventually(lambda: voter.get("/status")["jobs"], "jobs to be assigned", 120)
+            httpx.post(f"{voter.url}/admin/pause", json={"paused": True}, trust_env=False).raise_for_status()
+            browser.get(f"{voter.url}/#{options.view}")
+            eventually(lambda: browser.find_elements("css selector", "#foot a"), "the first load", 120)
+            first_load = recorded_requests(browser)
+            # The browser stays open in both periods, so its own requests do not affect the difference.
             idle = cpu_percent(cluster, options.seconds)[voter.name]
-            found: list[Counter[int]] = []
-            load = threading.Thread(
-                target=lambda: found.append(asyncio.run(replay(voter.url, asked, options.pages, options.seconds)))
-            )
-            load.start()
-            used = cpu_percent(cluster, options.seconds)[voter.name]
-            load.join()
+            requests = [request for request in recorded_requests(browser) if not request.is_static]
+            replaying = threads.submit(asyncio.run, replay(voter.url, requests, options.pages, options.seconds))
+            loaded = cpu_percent(cluster, options.seconds)[voter.name]
+            statuses, status = replaying.result(), voter.get("/status")
         finally:
-            over.set()
+            finished.set()
             cluster.stop()
-        beating.join()
-    received = sum(size for _, _, size in asked)
-    print(f"the page: {size / 1024:.0f} KiB; it then asks {len(asked) / options.seconds:.1f} times a second")
-    print(f"and receives {received / options.seconds / 1024:.1f} KiB a second")
-    print(f"{options.pages} pages: {len(asked) * options.pages} requests, answered with {dict(found[0])}")
-    print(f"per cent of a core: {idle:.1f} without them, {used:.1f} with them")
+    print(f"{status['alive_peers']} live nodes, jobs: {status['jobs']}")
+    print(f"first load: {sum(request.transferred_bytes for request in first_load) / 1000:.0f} KB,", end=" ")
+    print(
+        f"of which files: {sum(request.transferred_bytes for request in first_load if request.is_static) / 1000:.0f} KB"
+    )
+    print(f"one dashboard: {len(requests) / options.seconds:.2f} requests per second,", end=" ")
+    print(dict(Counter(request.path.partition("?")[0] for request in requests)))
+    print(f"{options.pages} dashboards: responses by status {dict(statuses)}")
+    print(f"percent of a core: {idle:.1f} without them, {loaded:.1f} with them")
 
 
 if __name__ == "__main__":

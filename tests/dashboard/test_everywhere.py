@@ -23,7 +23,7 @@ PREFIX = "/ringrift"
 LONG = "vast-a100-sxm4-80gb-eu-central-1-spot-instance-0123456789abcdef.gpu.example.org"
 MARKUP = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
 VIEWS = (
-    *("strength", "branches", "games", "machines", "queue", f"config/{CONFIG}", f"model/{CHAMPION}", f"node/{LONG}"),
+    *("strength", "branches", "games", "nodes", "queue", f"config/{CONFIG}", f"model/{CHAMPION}", f"node/{LONG}"),
     *(f"play/{CONFIG}", "work/sp-9", "job/sp-0.1", f"drain/{LONG}", f"test/{CHAMPION}", f"cup/{CONFIG}", "pause"),
 )
 #: Lists the elements that overflow the right edge of the viewport, except inside scrollable containers.
@@ -83,7 +83,7 @@ def open_view(page: Page, url: str, view: str) -> None:
     """Open a view or a dialog, and wait until its content has loaded."""
     page.run("location.hash = arguments[0]", f"#{view}")
     view_name = view.partition("/")[0]
-    is_dialog = view_name in ("work", "job", "drain", "test", "cup", "pause")
+    is_dialog = view_name in ("work", "drain", "test", "cup", "pause")
     # A view that is still loading has a heading and nothing else.
     page.wait_for(f"{DIALOG} .body > *" if is_dialog else f"#{view_name}.view > :nth-child(2)")
 

@@ -1,4 +1,4 @@
-"""Tests of the dashboard on a cluster whose jobs do not fit in link API response."""
+"""Tests of the dashboard on a cluster with hundreds of nodes."""
 
 from __future__ import annotations
 
@@ -13,16 +13,18 @@ from tests.support.served import served
 
 def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(page: Page, tmp_path: Path) -> None:
     voter = Voter("node-0", tmp_path)
-    voter.adopt(grown(Size(nodes=300, configs=12, models=60, matches=240, waiting=0, busy=1)))
+    voter.adopt(grown(Size(nodes=500, configs=12, models=60, matches=240, waiting=0, busy=1)))
     with served(create_app(services_of(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
         page.open(url)
-        page.until(lambda: page.numbers("#at-work h2") == [1_200, 1_200], "all GPUs to be counted")
+        page.until(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
         requests = page.run("return performance.getEntriesByType('resource').map((entry) => entry.name)")
         assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
-        games = page.run("return [...document.querySelectorAll('.small-charts h3 a')].map((link) => link.textContent)")
+        games = page.run("return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)")
         assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
-        page.open(f"{url}/?queue#queue")
-        page.wait("1,200", "#jobs h2")
-        assert page.numbers("#jobs .more") == [1_000]
-        assert page.run("return document.querySelectorAll('#jobs tbody tr').length") == 200
+        page.follow("#nodes", "nav")
+        page.until(lambda: page.numbers(".pager") == [1, 50, 500], "the first page of nodes")
+        page.type("input[name=text]", "node-31")
+        page.until(lambda: page.numbers(".pager") == [1, 11, 11], "the matching nodes")
+        page.click("th button[name=node_id]")
+        page.wait("node-319", ".paged tbody tr")
         page.browser.get("about:blank")

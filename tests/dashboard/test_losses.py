@@ -39,7 +39,7 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     report_losses(services, 6, range(40))
     report_losses(services, 7, range(10))
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait("g6", "#losses h2 small")
+    page.wait("g6", "#losses .key-list")
     while_running = page.wait("g7", "#losses h2")
     assert "policy loss 0.3" in page.text("#losses")
     report_losses(services, 7, range(10, 30))

@@ -68,7 +68,7 @@ def test_model_view_shows_provenance_and_match_results(page: Page, url: str) -> 
     assert "± " in page.wait("g2", "#model h1")
     row = page.text("#matches")
     assert "42–0–18" in row
-    assert len(page.numbers("#matches tbody td:last-child")) == 3, "the Elo difference and its interval"
+    assert len(page.numbers("#matches tbody td:last-child")) == 4, "the Elo difference and its labelled interval"
     assert page.console_messages() == []
     page.follow(f"#model/{CHAMPION}", "#matches")
     page.wait("g1", "#model h1")
@@ -104,11 +104,11 @@ def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
     page.open(f"{url}/#model/{DIGEST}")
     page.follow("#test/")
     page.submit("is search worth it?", "form:has([name=opponent])")
-    page.wait("is search worth it?", DIALOG)
-    assert page.numbers(f"{DIALOG} .lead") == [250], "the planned games"
+    page.wait("is search worth it?", "#abtest")
+    assert page.numbers("#test-facts dd") == [0, 250], "the finished and the planned games"
     (plan,) = replica.machine.state.plans.values()
     assert plan.spec.note == "is search worth it?"
-    page.press("ESCAPE")
+    page.follow(f"#model/{DIGEST}")
     assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
     page.follow("#test/")
     page.submit("after the fix", "form:has([name=mode])")
@@ -129,5 +129,5 @@ def test_tournament_can_be_started_from_the_config_view(page: Page, url: str, re
     page.run("document.querySelector('dialog form').reset()")
     page.run("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
     page.submit("who is best?")
-    page.wait("who is best?", f"{DIALOG} .lead")
+    page.wait("who is best?", f"{DIALOG} h2")
     assert page.numbers(f"{DIALOG} .lead") == [0, 3], "finished matches and all matches"

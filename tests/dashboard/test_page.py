@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from hashlib import sha256
 from itertools import product
 from pathlib import Path
@@ -58,7 +59,7 @@ def test_strength_view_shows_progress_utilization_and_cost(page: Page, url: str,
     promote(replica, 3, "a3" * 32)
     page.open(f"{url}/?again")
     assert page.wait(CONFIG, "h1") != unrated
-    assert {CONFIG, "g2", "g1"} <= set(page.wait_for("#tests li p").split())
+    assert {CONFIG, "g2", "g1"} <= set(page.wait_for("#running-tests li p").split())
     assert CONFIG in page.text("#cost table")
     assert page.numbers("#at-work h2") == [0, 1]
     page.run("document.querySelector('.chart svg').focus()")
@@ -96,50 +97,59 @@ def test_unreachable_node_raises_an_alert_with_advice(page: Page, url: str, repl
     assert page.numbers("#at-work > .dim") == [1], "the GPU of the unreachable node"
 
 
+def test_a_node_that_is_not_the_leader_warns_of_the_last_tolerated_voter_failure(
+    page: Page, url: str, replica: MemoryReplica
+) -> None:
+    replica.says = replace(replica.says, role="voter", leader_id="b", voters=("a", "b", "gpu-1"))
+    replica.tick(60_000)
+    page.open(url)
+    assert "gpu-1" in page.wait_for('#needs .bad:has(a[href="#cluster"])')
+    assert "fleet update" not in page.text("#needs"), "a voter is not reported like a worker"
+
+
 def test_unknown_name_in_url_shows_an_error_and_navigation_still_works(page: Page, url: str) -> None:
     for view, name in (("config", "%"), ("config", "nothing"), ("node", "%E0%A4%A")):
         page.open(f"{url}/#{view}/{name}")
         page.wait(name, f"#{view} h1")
         assert page.text("main .bad")
     page.follow("#queue", "nav")
-    page.wait("sp-9", "#queue")
+    page.wait("sp-9", "#work-items")
 
 
 def test_queue_view_shows_pending_items_jobs_and_events(page: Page, url: str) -> None:
     page.open(url)
     page.follow("#queue", "nav")
-    page.wait("sp-9", "#queue")
-    assert "sp-0.1" in page.text("#jobs")
-    assert "running" in page.text("#gauntlets")
-    assert page.count('#events .good + a[href^="#model/"]'), "the promotion"
-    page.follow("#machines", "nav")
-    page.wait("gpu-1", "#machines")
+    page.wait("sp-9", "#work-items")
+    page.wait("sp-0.1", "#active-jobs")
+    page.wait_for('#events .good + a[href^="#model/"]')  # the promotion
+    page.follow("#nodes", "nav")
+    page.wait("gpu-1", "#nodes")
     assert page.console_messages() == []
 
 
 def test_changes_appear_without_a_reload(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#queue")
+    page.wait("sp-9", "#work-items")
     httpx.post(f"{url}/work/add", json={"work_type": "selfplay", "work_id": "made-just-now"}).raise_for_status()
     httpx.post(f"{url}/admin/pause", json={"paused": True, "reason": "power work"}).raise_for_status()
     # This is the only test that waits for the dashboard's own polling timer.
     page.wait_for("#controls .alert-count")
-    page.refresh_until("made-just-now", "#queue")
+    page.refresh_until("made-just-now", "#work-items")
     page.click("#controls .alert-count")
     page.wait("power work", "#needs")
 
 
 def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#queue .reason")
+    page.wait("sp-9", "#work-items .reason")
     replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
-    page.refresh_until("sp-9.1", "#jobs")
-    assert "sp-9" not in page.text("#queue .reason")
+    page.refresh_until("sp-9.1", "#active-jobs")
+    assert "sp-9" not in page.text("#work-items .reason")
 
 
 def test_dialog_opens_and_closes_with_the_keyboard(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#queue")
+    page.wait("sp-9", "#work-items")
     page.run("document.querySelector('#queue a[href=\"#work/sp-9\"]').focus()")
     page.press("ENTER")
     page.wait("sp-9", f"{DIALOG} h2")
@@ -147,14 +157,14 @@ def test_dialog_opens_and_closes_with_the_keyboard(page: Page, url: str) -> None
     assert page.run("return document.querySelector('dialog[open]')") is None
     assert page.run("return document.activeElement.textContent") == "sp-9"
     page.open(f"{url}/#job/sp-0.1")
-    assert page.wait_for(f"{DIALOG} .empty"), "the reason why the log is unavailable"
+    assert page.wait_for("#log-stderr .bad"), "the reason why the log is unavailable"
 
 
 def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None:
     page.open(url)
     page.wait_until_loaded()
     closings = ("dialog.querySelector('header button').click()", "dialog.click()", "dialog.requestClose()")
-    for closing, address in product(closings, ("#job/sp-0.1", "#work/sp-9")):
+    for closing, address in product(closings, ("#work/sp-0", "#work/sp-9")):
         page.run("location.hash = '#work/sp-9'")
         page.wait("sp-9", f"{DIALOG} h2")
         script = f"""
@@ -167,15 +177,15 @@ def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None
         page.wait(address.partition("/")[2], f"{DIALOG} h2")
 
 
-def test_job_log_updates_while_the_dialog_is_open(page: Page, url: str, tmp_path: Path) -> None:
+def test_job_log_updates_while_the_job_runs(page: Page, url: str, tmp_path: Path) -> None:
     log = JobDir(tmp_path, "sp-0.1", 1).path / "stdout.log"
     log.parent.mkdir(parents=True)
     log.write_text("game 1: <b>won</b>\n")
     page.open(f"{url}/#job/sp-0.1")
-    page.wait("game 1: <b>won</b>", "dialog pre")
+    page.wait("game 1: <b>won</b>", "#log-stdout pre")
     with log.open("a") as file:
         file.write("game 2: lost\n")
-    page.wait("game 2: lost", "dialog pre")
+    page.wait("game 2: lost", "#log-stdout pre")
 
 
 def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: MemoryReplica) -> None:
@@ -184,9 +194,9 @@ def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: Memor
         AddWork(work="sp-m", work_type="selfplay", config=MARKUP[:64], params={MARKUP: MARKUP}, priority=90),
     )
     page.open(f"{url}/#machines")
-    page.wait("onerror", "#machines")
+    page.wait("onerror", "#nodes")
     page.open(f"{url}/#queue")
-    page.wait("<img", "#queue")
+    page.wait("<img", "#work-items")
     page.open(f"{url}/#work/sp-m")
     page.wait(MARKUP, DIALOG)
     assert page.run("return document.querySelectorAll('img, b').length") == 0
@@ -195,10 +205,10 @@ def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: Memor
 
 def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#machines")
-    page.wait("gpu-1", "#machines")
+    page.wait("gpu-1", "#nodes")
     page.follow("#node/gpu-1")
     page.wait("gpu-1", "#node .lead")
-    assert page.numbers("h1") == [1, 1], "idle GPUs and all GPUs"
+    assert page.numbers("h1") == [0, 1], "allocated GPUs and all GPUs"
     replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
     page.refresh_until("sp-9.1", "#node")
     assert page.count(".timeline .bar")
@@ -252,7 +262,7 @@ def test_token_is_requested_and_forbidden_actions_are_hidden(
         page.wait_until_loaded()
         assert "read" in page.wait("viewer", "#controls")
         page.follow("#queue", "nav")
-        page.wait("sp-9", "#queue")
+        page.wait("sp-9", "#work-items")
         assert not page.count('a[href="#pause"]')
         assert page.run("return [Object.values(sessionStorage).length, localStorage.getItem('ringrift-token')]") == [
             1,
@@ -264,7 +274,7 @@ def test_token_is_requested_and_forbidden_actions_are_hidden(
 
 
 @pytest.mark.usefixtures("newest")
-def test_experiments_panel_lists_tournaments_ab_tests_and_searches(page: Page, url: str) -> None:
+def test_tournaments_ab_tests_and_searches_are_listed(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait_until_loaded()
     assert page.text("#experiments") == ""
@@ -278,11 +288,12 @@ def test_experiments_panel_lists_tournaments_ab_tests_and_searches(page: Page, u
         httpx.post(f"{url}/{path}", json=body).raise_for_status()
     page.open(f"{url}/?again#queue")
     panel_text = page.wait("weights", "#experiments")
-    assert "deeper" not in panel_text
-    assert "random" in page.text('#experiments a[href="#abtest/deeper"]')
+    assert CONFIG in panel_text, "the title of the tournament"
     page.follow("#tournament/cup")
     page.wait("heuristic", f"{DIALOG} table")
     assert page.numbers(f"{DIALOG} .lead") == [1, 3], "finished matches and all matches"
+    page.open(f"{url}/#tests")
+    assert "random" in page.wait_for('a[href="#abtest/deeper"]')
 
 
 def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, replica: MemoryReplica) -> None:

@@ -1,0 +1,134 @@
+// The Curves view, which compares training curves across generations and experiment branches, and the smaller set of
+// curves in the view of a config.
+
+import { h } from "./dom.js";
+import { setParams, withParams } from "./address.js";
+import { isGame, parentGame } from "./branch_groups.js";
+import { STEP_AXIS, chart, legendList } from "./chart.js";
+import { accumulateSteps, curvePoints, hasCurves, readRuns, smooth } from "./losses.js";
+import { store } from "./polling.js";
+import { join, pluralize } from "./text.js";
+import { chartWidth, configNames, filterBar, inputFilter, selectFilter } from "./widgets.js";
+
+const RUN_LIMITS = ["10", "1", "5", "25", "100"];
+const SMOOTHING_WEIGHTS = [["", "none"], "0.6", "0.9", "0.99"];
+const MAX_CONFIGS = 6;
+const MAX_LEGEND_ENTRIES = 18;
+
+const format = (value) => Number(value.toPrecision(3));
+const metricTitle = (name) => name.replaceAll("_", " ");
+const metricNames = (runs) => [...new Set(runs.flatMap((run) => Object.keys(run.response.losses)))].sort((a, b) => a.length - b.length || a.localeCompare(b));
+
+/** Return the configs to compare. Default: the first config that has been trained, and its branches. */
+function selectedConfigs({ configs }) {
+  if (configs) return configs.split(",").filter(Boolean).slice(0, MAX_CONFIGS);
+  const { totals, branches } = store.status;
+  const games = configNames().filter((name) => isGame(name, branches));
+  return withBranches(games.find((name) => totals[name].training_jobs) ?? games[0]);
+}
+
+const withBranches = (game) => configNames().filter((name) => parentGame(name, store.status.branches) === game).slice(0, MAX_CONFIGS);
+
+/** Return one line per run, each starting at its own first step. */
+const linesByRun = (histories, metric, weight) => histories.flatMap(({ config, runs }) => runs.filter(hasCurves).reverse().map((run) => ({
+  name: histories.length > 1 ? `${config} ${run.response.run}` : run.response.run, href: `#job/${encodeURIComponent(run.job.job)}`,
+  segments: run.response.losses[metric] ? [curvePoints(run.response.losses[metric])] : [],
+}))).map((line, kind) => toChartLine({ ...line, kind }, weight));
+
+/** Return one line per config, with its runs end to end. A branch starts where its parent was at that time. */
+function linesByConfig(histories, metric, weight) {
+  const layouts = new Map();
+  const { branches } = store.status;
+  for (const { config, runs, hasEarlierRuns } of histories.toSorted((a, b) => isGame(b.config, branches) - isGame(a.config, branches))) {
+    const parentLayout = hasEarlierRuns ? [] : layouts.get(parentGame(config, branches)) ?? [];
+    const start = parentLayout.findLast(({ run }) => run.job.granted_at_ms + run.job.duration_ms <= runs[0]?.job.granted_at_ms)?.end ?? 0;
+    layouts.set(config, accumulateSteps(runs.filter(hasCurves), start));
+  }
+  return histories.map(({ config }, kind) => toChartLine({
+    name: config, kind, href: `#config/${encodeURIComponent(config)}`,
+    segments: layouts.get(config).filter(({ run }) => run.response.losses[metric]).map(({ run, offset }) => curvePoints(run.response.losses[metric], offset).map((point) => ({ ...point, run: run.response.run }))),
+  }, weight));
+}
+
+/** Join a line's segments, smoothing each run separately. `raw` keeps the unsmoothed points. */
+function toChartLine({ segments, ...line }, weight) {
+  const points = segments.flatMap((segment) => smooth(segment, weight)).map((point) => ({ ...point, tooltip: point.run && `${format(point.y)} (${point.run})` }));
+  return { ...line, points, raw: weight > 0 && segments.flat(), until: points.at(-1)?.x };
+}
+
+/** Draw one chart for each metric, and a legend that they share. `linesOf` returns the lines of a metric. */
+function metricCharts(metrics, linesOf, { from = 0, to, log, height, minWidth }) {
+  const columns = Math.max(Math.min(Math.floor(chartWidth() / minWidth), metrics.length), 1);
+  const legendLines = linesOf(metrics[0]);
+  return [
+    h("div", { class: `curve-charts columns-${columns}` }, metrics.map((metric) => {
+      const lines = linesOf(metric);
+      const lastStep = lines.reduce((last, line) => Math.max(last, line.until ?? 0), from + 1);
+      const lastValue = lines[0].points.at(-1)?.y;
+      return h("section", { key: metric },
+        h("h3", null, metricTitle(metric), lastValue !== undefined && ` ${format(lastValue)}`, lines.length > 1 && lastValue !== undefined && h("small", null, ` ${lines[0].name}`)),
+        chart(lines.toReversed(), { label: `${metricTitle(metric)} by step`, from, to: to > from ? to : lastStep, log, width: chartWidth(columns), height, format, xAxis: STEP_AXIS, empty: "No values in this range" }));
+    })),
+    legendList(legendLines.slice(0, MAX_LEGEND_ENTRIES)),
+    legendLines.length > MAX_LEGEND_ENTRIES && h("p", { class: "dim" }, `${pluralize(legendLines.length - MAX_LEGEND_ENTRIES, "earlier run repeats", "earlier runs repeat")} these line styles.`),
+  ];
+}
+
+/** Say how many runs are still loading or unavailable. */
+function describeMissingRuns(runs) {
+  const [loadingCount, failedCount] = [false, true].map((hasFailed) => runs.filter((run) => !run.response && Boolean(run.hasFailed) === hasFailed).length);
+  return join([loadingCount && `Loading ${pluralize(loadingCount, "run")}…`, failedCount && `The curves of ${pluralize(failedCount, "run")} are unavailable, because their nodes did not return them.`]);
+}
+
+/** Render the curves of a config's latest runs. */
+export function lossCurves(history) {
+  const runs = history.runs.filter(hasCurves);
+  if (!runs.length) return null;
+  const { response: latest, isRunning } = runs.at(-1);
+  const maxPointCount = Math.max(...Object.values(latest.losses).map(({ steps }) => steps.length));
+  // Skip losses with too few values to form a curve, such as a loss that is only reported at the end.
+  const metrics = metricNames(runs.slice(-1)).filter((name) => maxPointCount < 3 || latest.losses[name].steps.length > 2);
+  const compareAddress = withParams("#curves", { configs: [...new Set([history.config, ...withBranches(parentGame(history.config, store.status.branches))])].join(",") });
+  return h("section", { key: "losses", id: "losses", class: "part" },
+    h("h2", null, `Training losses of ${latest.run}${isRunning ? " (running)" : ""}`, h("small", null, h("a", { href: compareAddress }, "Compare runs and branches"))),
+    metricCharts(metrics, (metric) => linesByRun([history], metric, 0), { height: 190, minWidth: 290 }));
+}
+
+function configPicker(configs) {
+  const select = (names) => setParams({ configs: names.join(",") });
+  const otherConfigs = configNames().filter((name) => !configs.includes(name));
+  return h("div", { key: "configs", class: "choices", role: "group", "aria-label": "Configs to compare" },
+    configs.map((name) => h("button", { key: name, "aria-label": `Remove ${name}`, disabled: configs.length === 1, onclick: () => select(configs.filter((other) => other !== name)) }, name, configs.length > 1 && " ×")),
+    otherConfigs.length > 0 && configs.length < MAX_CONFIGS && h("select", { key: "add", name: "add", "aria-label": "Add a config or branch", controlled: true, onchange: ({ target }) => select([...configs, target.value]) },
+      h("option", { value: "", selected: true }, "Add a config or branch"), otherConfigs.map((name) => h("option", { value: name }, name))));
+}
+
+export const curves = {
+  title: "Curves",
+  sources: () => [],
+  load: (_, params) => readRuns(selectedConfigs(params), Math.min(Math.max(Math.floor(Number(params.runs)) || Number(RUN_LIMITS[0]), 1), 100)),
+  draw(_, histories, params) {
+    const runs = histories.flatMap((history) => history.runs);
+    const allMetrics = metricNames(runs.filter(hasCurves));
+    const metrics = params.metric ? [params.metric] : allMetrics;
+    const weight = Math.min(Math.max(Number(params.smoothing) || 0, 0), 0.999);
+    const isCumulative = params.x !== "step";
+    const missingRuns = describeMissingRuns(runs);
+    return [
+      h("header", { class: "view-header" }, h("h1", null, "Training curves"), configPicker(selectedConfigs(params))),
+      filterBar(
+        selectFilter("Metric", "metric", params, [["", "all"], ...allMetrics.map((name) => [name, metricTitle(name)])]),
+        selectFilter("Horizontal axis", "x", params, [["", "cumulative steps"], ["step", "steps of each run"]]),
+        selectFilter("Latest runs", "runs", { runs: RUN_LIMITS[0], ...params }, RUN_LIMITS.toSorted((a, b) => a - b)),
+        selectFilter("Smoothing", "smoothing", params, SMOOTHING_WEIGHTS),
+        selectFilter("Scale", "scale", params, [["", "linear"], ["log", "logarithmic"]]),
+        ["from", "to"].map((name) => inputFilter(name === "from" ? "From step" : "To step", name, params, { type: "number", min: 0, maxlength: null }))),
+      h("p", { class: "dim", role: "status" }, join([missingRuns, isCumulative && histories.some((history) => history.hasEarlierRuns) && "Steps are counted from the first run that is shown.", params.scale === "log" && "Values that are not positive are omitted."])),
+      allMetrics.length > 0
+        ? h("section", null, h("h2", null, isCumulative ? "One line per config" : "One line per run"),
+          metricCharts(metrics, (metric) => (isCumulative ? linesByConfig : linesByRun)(histories, metric, weight),
+            { from: Number(params.from) || 0, to: Number(params.to), log: params.scale === "log", height: metrics.length > 1 ? 260 : 420, minWidth: 480 }))
+        : !missingRuns && h("p", { class: "empty" }, "No training job of these configs has reported a loss yet."),
+    ];
+  },
+};

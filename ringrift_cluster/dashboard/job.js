@@ -1,0 +1,88 @@
+// The view of one job: its status, its logs, the other attempts of its work item, and its inputs and outputs.
+
+import { h, table } from "./dom.js";
+import { recordPath } from "./api.js";
+import { withWorkDefaults } from "./api_defaults.js";
+import { artifactButton } from "./download.js";
+import { logSection, refreshLogs } from "./job_logs.js";
+import { jobProgress, jobStatus } from "./jobs.js";
+import { ACTIVE_JOBS, hasScope, readCached, store, toLocalTime } from "./polling.js";
+import { formatBytes, formatCounts, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
+import { definitionList, link } from "./widgets.js";
+
+const MAX_FILES = 20;
+const LIVE_POLL_INTERVAL_MS = 2_000;
+
+const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
+const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms) : "");
+const formatPairs = (values) => Object.entries(values).map(([name, value]) => `${name}=${shortenDigests(value)}`).join("  ");
+
+const details = (job, item) => h("div", { class: "two" },
+  definitionList([
+    ["Work item", link("work", job.work)],
+    ["Type", join([job.work_type, job.config])],
+    ["Node", [link("node", job.peer), job.gpus.length > 0 && `, ${pluralize(job.gpus.length, "GPU")}`]],
+    ["Assigned", join([formatTime(toLocalTime(job.granted_at_ms)), shortenDigests(job.placed)])],
+    ["Duration", duration(job)],
+    ["Exit code", job.exit_code && String(job.exit_code)],
+    ["Restarts", job.restarts && `${number(job.restarts.count)}; last error: ${job.restarts.error}`],
+    ["Reason", job.reason],
+  ]),
+  definitionList([
+    ["Progress", jobProgress(job) ?? formatCounts(job.counts)],
+    ["Metrics", formatPairs(job.metrics)],
+    ["Template", item?.spec.template],
+    ["Parameters", item && formatPairs(item.spec.params)],
+    ["Code version", job.version && shortenDigests(job.version)],
+  ]));
+
+function attemptsSection(job, attempts, item) {
+  return h("section", { id: "attempts", class: "part" },
+    h("h2", null, "Attempts", item && item.grants > attempts.length && h("small", null, `the last ${number(attempts.length)} of ${number(item.grants)}`)),
+    table(["Job", "Node", "Status", "Duration"], attempts.map((attempt) => [
+      [attempt.job === job.job ? h("strong", null, shortenDigests(attempt.job)) : link("job", attempt.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
+      link("node", attempt.peer), jobStatus(attempt.actual), duration(attempt),
+    ]), [3]));
+}
+
+/** Render files of the form {name, digest, note}. Files beyond the first MAX_FILES are behind a disclosure. */
+function filesSection(id, title, files, emptyText) {
+  const fileTable = (rows) => table(["File", "Download"], rows.map(({ name, digest, note }) => [
+    [shortenDigests(name), h("span", { class: "dim" }, join([digest.slice(0, 12), note]))], artifactButton(digest, name.split("/").at(-1), "Download"),
+  ]), [1]);
+  return h("section", { id }, h("h2", null, title),
+    files.length ? fileTable(files.slice(0, MAX_FILES)) : h("p", { class: "empty" }, emptyText),
+    files.length > MAX_FILES && h("details", { unmanaged: true }, h("summary", null, pluralize(files.length - MAX_FILES, "more file")), fileTable(files.slice(MAX_FILES))));
+}
+
+export const job = {
+  parentView: "jobs",
+  sources: () => [],
+  pollIntervalMs: (data) => data && isActive(data.job) && LIVE_POLL_INTERVAL_MS,
+  async load(name, params) {
+    const { job: record, work } = await readCached(recordPath("jobs", name), 1);
+    refreshLogs(name, isActive(record), params);
+    const itemDetails = work && await readCached(recordPath("work", record.work), 30).catch(() => null);
+    // The job itself is more recent than its copy in the cached list, and may be too old to be listed.
+    const attempts = [record, ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
+    return { job: record, item: work && withWorkDefaults(work), attempts, names: itemDetails?.names ?? {} };
+  },
+  draw(name, { job: record, item, attempts, names }, params) {
+    const inputs = [
+      ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
+      ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
+    ];
+    const outputs = record.outputs.map((output) => ({ name: output.path, digest: output.digest, note: join([output.kind, formatBytes(output.size_bytes), formatCounts(output.counts)]) }));
+    return [
+      h("header", { class: "view-header" }, h("h1", null, `${shortenDigests(name)}: `, jobStatus(record.actual)),
+        isActive(record) && hasScope("submit") && h("a", { class: "button", href: `#stop/${encodeURIComponent(name)}` }, "Stop …")),
+      record.error && h("p", { class: "bad error", tabindex: 0 }, join([record.error_class, record.error])),
+      details(record, item),
+      logSection(name, params),
+      attemptsSection(record, attempts, item),
+      h("div", { class: "two part" },
+        filesSection("inputs", "Inputs", inputs, "The job has no input files."),
+        filesSection("outputs", "Outputs", outputs, isActive(record) ? "The job has not reported any output files yet." : "The job reported no output files.")),
+    ];
+  },
+};

@@ -1,0 +1,69 @@
+// The Nodes view: a table of all nodes that the server searches, sorts and pages.
+
+import { h, withInlineCode } from "./dom.js";
+import { withParams } from "./address.js";
+import { formatMoney } from "./cost.js";
+import { readCached, store } from "./polling.js";
+import { formatDuration, formatList, join, number, pluralize, shortenDigests } from "./text.js";
+import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter, statusLabel } from "./widgets.js";
+
+const STATES = { busy: "busy", partly_idle: "partly idle", idle: "idle", no_capacity: "accepts no jobs", unschedulable: "unschedulable", unreachable: "unreachable" };
+// Maximum number of idle nodes whose reason is fetched. The other idle nodes usually have the same reason.
+const MAX_IDLE_REASONS = 6;
+// The age from which the view states how old the server's cached table is.
+const NOTABLE_AGE_MS = 5_000;
+
+export const capacityUnit = (row) => (row.gpus ? "GPU" : "CPU slot");
+export const formatHourlyPrice = (row) => (row.price === null ? "" : `${formatMoney(row.price)} per hour`);
+export const allocationHeading = ({ total, allocated, unit }) => (total ? `${number(allocated)} of ${pluralize(total, unit)} allocated` : "No nodes accept jobs");
+
+/** Describe the measured utilization, and the capacity that is allocated but cannot be in use. */
+export const describeUtilization = ({ utilization, starting, unreachable, unit }) => join([
+  utilization !== null && `Measured GPU utilization: ${utilization} %`,
+  starting > 0 && `${pluralize(starting, unit)} allocated to jobs that have not started`,
+  unreachable > 0 && `${pluralize(unreachable, unit)} on unreachable nodes`,
+]);
+
+function nameCell({ node_id: name, labels }) {
+  const { leader_id: leader, voters } = store.status;
+  return [link("node", name), h("span", { class: "dim" }, join([leader === name ? "leader" : voters.includes(name) && "voter", ...labels]))];
+}
+
+function activityCell({ jobs, reason }) {
+  const summaries = Object.entries(jobs).map(([kind, count]) => (count > 1 ? `${count} × ${kind}` : kind));
+  return [formatList(summaries, 3), reason && h("span", { class: "dim" }, withInlineCode(shortenDigests(reason)))];
+}
+
+const allocationCell = (row) => row.capacity > 0 && [
+  h("span", { class: "status" }, `${number(row.allocated)} of ${number(row.capacity)}`),
+  row.unusable > 0 && h("span", { class: "dim" }, `${number(row.unusable)} drained or faulty`),
+];
+
+const COLUMNS = [
+  { title: "Node", sort: "node_id", cell: nameCell },
+  { title: "State", sort: "state", cell: (row) => statusLabel(row.state, STATES[row.state]) },
+  { title: "Allocated", sort: "allocated", numeric: true, cell: allocationCell },
+  { title: "Utilization", sort: "utilization", numeric: true, cell: (row) => (row.utilization === null ? "–" : `${row.utilization} %`) },
+  { title: "Activity", optional: true, cell: activityCell },
+  { title: "Hardware", sort: "hardware", optional: true, cell: (row) => row.hardware },
+  { title: "Release", sort: "release", optional: true, cell: (row) => row.release },
+  { title: "Price per hour", sort: "price", numeric: true, optional: true, cell: (row) => (row.price === null ? "–" : formatMoney(row.price)) },
+];
+
+export const nodes = {
+  title: "Nodes",
+  sources: () => [],
+  load: (_, params) => readCached(withParams("search/nodes", { ...params, limit: PAGE_SIZE, explain: MAX_IDLE_REASONS }), 9, 30),
+  draw(_, response, params) {
+    const { capacity, by_state: counts, at_ms: atMs } = response.summary;
+    const ageMs = store.status.clock_ms - atMs;
+    return [
+      h("h1", null, allocationHeading(capacity)),
+      h("p", { class: "dim" }, join([describeUtilization(capacity), ageMs > NOTABLE_AGE_MS && `updated ${formatDuration(ageMs)} ago`])),
+      filterBar(
+        inputFilter("Search", "text", params, { placeholder: "Name, GPU, label or config" }),
+        selectFilter("State", "state", params, [ALL, ...Object.entries(STATES).map(([state, title]) => [state, `${title} (${number(counts[state] ?? 0)})`])])),
+      pagedTable("Nodes", COLUMNS, response, params, { defaultSort: "node_id", rowKey: "node_id" }),
+    ];
+  },
+};
