@@ -32,7 +32,7 @@ pytestmark = [
 PROVIDER = (sys.executable, "-m", "ringrift_cluster.deploy.providers.slurm")
 #: Saves every step until the file `finish` exists. It records where it resumed, and what it saved on SIGTERM.
 TRAINER = """
-import os, pathlib, signal, sys, time
+import json, os, pathlib, signal, sys, time
 saved, folder = pathlib.Path("checkpoint/step"), pathlib.Path(sys.argv[1])
 trace = open(folder / "trace", "a", buffering=1)
 step = int(saved.read_text()) if saved.exists() else 0
@@ -41,7 +41,9 @@ signal.signal(signal.SIGTERM, lambda *_: stopping.append(True))
 print("resumed", step, os.environ["CUDA_VISIBLE_DEVICES"], file=trace)
 while not stopping:
     if (folder / "finish").exists():
-        pathlib.Path("result.json").write_text(str(dict()))
+        pathlib.Path("out").mkdir(exist_ok=True)
+        pathlib.Path("out/model").write_text(str(step))
+        pathlib.Path("result.json").write_text(json.dumps(dict(outputs=[dict(path="model", kind="model")])))
         sys.exit(0)
     step += 1
     pathlib.Path("next").write_text(str(step))
@@ -87,7 +89,7 @@ class Site:
         self.voter.propose(
             setting("timing", TIMING),
             setting("template/train", Template(argv=("{python}", "-c", TRAINER, str(self.folder)))),
-            AddWork("train", "training", template="train", needs=Needs(gpus=1), max_attempts=1),
+            AddWork("train", "training", config="game", template="train", needs=Needs(gpus=1), max_attempts=1),
         )
         self.change_policy(enabled=True, provider=(*launcher, *PROVIDER, str(self.config)))
 
@@ -183,7 +185,7 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     assert {row[1] for row in site.trace("resumed")} == {"GPU-2"}, "the other job holds GPUs 0 and 1"
     eventually(lambda: not site.has_valid_pilot_tokens(), "the tokens to end", 120.0)
     assert (slurm.pilots(), site.voter.get("/fleet")["machines"]) == ([], [])
-    assert site.voter.get("/status")["alarms"] == []
+    assert site.voter.get("/settings/rentals")["value"]["failures"] == {"gpu": 0}
 
 
 def test_over_ssh_a_queued_pilot_is_cancelled_when_its_work_is_cancelled(site: Site):
