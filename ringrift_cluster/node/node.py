@@ -30,7 +30,7 @@ from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatColle
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.fleet.inventory import format_voter_entries
 from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
-from ringrift_cluster.node import credentials, interpreter_tuning
+from ringrift_cluster.node import credentials, interpreter_tuning, rejoin
 from ringrift_cluster.node.divergence_check import DivergenceCheck
 from ringrift_cluster.node.doctor.reports import Doctor
 from ringrift_cluster.node.ephemeral import watch_lifetime
@@ -354,6 +354,8 @@ class Node:
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
         yield NodeComponent(numbers=replica.metrics)
         yield EssentialTask("follower", checks)
+        if self._auth.joined:
+            yield SupervisedTask("rejoin", partial(rejoin.watch_token, config, self._auth, replica, http))
         if self.role is NodeRole.FOLLOWER:
             yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
         yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
