@@ -169,6 +169,9 @@ gang: $(STAMP) ## train with torchrun on two local nodes while killing and freez
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 
+lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
+	$(BIN)/python -m pytest -q -s --long lifecycle tests/cluster/test_fleet_lifecycle.py
+
 upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
 	$(BIN)/python -m tests.upgrade $(FROM)

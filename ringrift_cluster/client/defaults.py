@@ -68,6 +68,11 @@ class OwnCluster:
         """The file with the voters' API addresses, which commands use. It is written once the voters are running."""
         return self.folder / "api"
 
+    @property
+    def machines(self) -> Path:
+        """The file with a copy of the inventory, which `fleet` commands use while the cluster is down."""
+        return self.folder / "machines.json"
+
     def addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:

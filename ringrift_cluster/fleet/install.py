@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -44,6 +44,8 @@ class InstallSpec:
     #: True when creating a new cluster, in which case a node of another cluster is never overwritten.
     founds: bool = False
     ready_s: float = READY_TIMEOUT_S
+    #: If true, `wheel` is installed only on a machine that has no release yet.
+    keeps_release: bool = False
 
 
 @dataclass(frozen=True)
@@ -67,15 +69,16 @@ async def install(
     machine: Machine,
     order: InstallSpec,
     access: SshAccessOptions,
-    join_token: Callable[[], Awaitable[str]],
+    join_token: Callable[[str], Awaitable[str]],
     tell: Callable[[str], None] = lambda sentence: None,
     *,
     start: bool = True,
 ) -> InstallResult:
     """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
-    `join_token` is called if a follower needs a token, and may return an empty string. `tell` receives progress
-    messages (see `Shell.open`). If `start` is false, the node is prepared but not started or restarted.
+    `join_token` is called with a follower's own token, if it has one, and returns a join token if the follower needs
+    one, or else an empty string. `tell` receives progress messages (see `Shell.open`). If `start` is false, the node is
+    prepared but not started or restarted.
     """
     started_at = time.monotonic()
     member = next((voter for voter in map(parse_member, order.cluster) if voter.id == name), None)
@@ -94,26 +97,29 @@ async def install(
             raise MachineFailed(conflict)
         listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
         settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
-        if not (member or host_info["joined"] or "auth_token_file" in files) and (token := await join_token()):
+        if "auth_token_file" in files or (host_info["has_root_token"] and settings.get("auth_token_file", True)):
+            settings["join_token_file"] = None  # A node that is listed as a voter does not start with a join token.
+        elif not member and (token := await join_token(host_info["node_token"])):
             files["join_token_file"] = token.encode()
-        wheel = order.wheel
+        kept_release = host_info["next_release"] if order.keeps_release else ""
+        release, filename = (kept_release, "") if kept_release else (order.wheel.release, order.wheel.filename)
+        if filename:
+            files[filename] = order.wheel.data
         prepared = await shell.ask(
-            "prepare",
-            {wheel.filename: wheel.data, **files},
-            wheel=wheel.filename,
-            release=wheel.release,
-            extras=order.extras,
-            settings=settings,
+            "prepare", files, wheel=filename, release=release, extras=order.extras, settings=settings
         )
-        if start and (prepared["changed"] or host_info["release"] != wheel.release or not host_info["pid"]):
-            await shell.ask("switch", release=wheel.release, restart=True)
+        is_other_release = not kept_release and host_info["release"] != release
+        if start and (prepared["changed"] or is_other_release or not host_info["pid"]):
+            await shell.ask("switch", release=release, restart=True)
+        elif start:
+            release = host_info["release"]
         if start:
             await wait_ready(shell, order.ready_s, tell)
     finally:
         await shell.close()
     seconds = time.monotonic() - started_at
     return InstallResult(
-        name, wheel.release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key
+        name, release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key
     )
 
 
@@ -135,10 +141,16 @@ def install_obstacle(host_info: Mapping[str, Any], order: InstallSpec) -> str:
     return ""
 
 
+def explanatory_log_line(lines: Sequence[str]) -> str:
+    """Return the log line that best explains a failure: the last error, or else the last line."""
+    errors = [line for line in lines if line.startswith("ringrift-node: ") or " level=error " in line.lower()]
+    return (errors or lines or [""])[-1]
+
+
 async def wait_ready(
     shell: MachineConnection, within_s: float, tell: Callable[[str], None] = lambda sentence: None
 ) -> None:
-    """Wait until the node is ready. Raises MachineFailed with the node's reason and its last log line."""
+    """Wait until the node is ready. Raises MachineFailed with the node's reason and the cause in its log."""
     started_at = reported_at = time.monotonic()
     deadline = started_at + within_s
     empty_polls, pids = 0, set()
@@ -151,8 +163,8 @@ async def wait_ready(
         empty_polls = 0 if status["pid"] else empty_polls + 1
         pids |= {status["pid"]} - {0}
         if empty_polls > MAX_EMPTY_POLLS or len(pids) > MAX_STARTS or time.monotonic() > deadline:
-            lines = (await shell.ask("log"))["lines"]
-            log_suffix = f"; last log line: {lines[-1]}" if lines else ""
+            line = explanatory_log_line((await shell.ask("log"))["lines"])
+            log_suffix = f"; from its log: {line}" if line else ""
             raise MachineFailed(f"the node is not ready: {status['reason']}{log_suffix}")
         if time.monotonic() > reported_at + PROGRESS_INTERVAL_S:
             reported_at = time.monotonic()

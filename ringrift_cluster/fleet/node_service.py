@@ -230,15 +230,40 @@ class NodeService:
             path.chmod(0o755)
         if self.kind == "process":
             return
-        unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user").expanduser()
-        unit_dir.mkdir(parents=True, exist_ok=True)
+        unit_file = self._unit_file()
+        unit_file.parent.mkdir(parents=True, exist_ok=True)
         target = "multi-user.target" if self.kind == "system" else "default.target"
-        # Escape quotes, specifiers and variables, which systemd would interpret in a command line.
-        start = re.sub(r'(["\\])', r"\\\1", str(self.folder / "start")).replace("%", "%%").replace("$", "$$")
-        text = UNIT.format(name=self.name, start=start, target=target)
-        (unit_dir / self.unit).write_text(text, encoding="utf-8")
+        unit_file.write_text(UNIT.format(name=self.name, start=self._start_path(), target=target), encoding="utf-8")
         run(*self._systemctl, "daemon-reload")
         run(*self._systemctl, "enable", self.unit)
+
+    def _unit_file(self) -> Path:
+        unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user")
+        return unit_dir.expanduser() / self.unit
+
+    def _start_path(self) -> str:
+        """Return the path of the start script, with the quotes, specifiers and variables of systemd escaped."""
+        return re.sub(r'(["\\])', r"\\\1", str(self.folder / "start")).replace("%", "%%").replace("$", "$$")
+
+    def _has_own_unit(self) -> bool:
+        """Check whether the unit starts this installation, and not a node of the same name in another directory."""
+        if self.kind == "process" or not self._unit_file().exists():
+            return False
+        command = rf'(?m)^ExecStart=(/bin/sh )?"?{re.escape(self._start_path())}"?$'
+        return re.search(command, self._unit_file().read_text(encoding="utf-8")) is not None
+
+    def stop(self) -> None:
+        """Stop the node if it is running. Its jobs keep running."""
+        self._stop_script_node()
+        if self._has_own_unit():
+            run(*self._systemctl, "stop", self.unit)
+
+    def uninstall(self) -> None:
+        """Disable and delete the systemd unit of a stopped node, if it has one."""
+        if self._has_own_unit():
+            run(*self._systemctl, "disable", self.unit)
+            self._unit_file().unlink()
+            run(*self._systemctl, "daemon-reload")
 
     def restart(self) -> None:
         """Stop the node if it is running, then start it. Jobs keep running, and the new process reattaches to them."""

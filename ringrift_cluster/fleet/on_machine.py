@@ -1,4 +1,4 @@
-"""The remote program that installs, starts and restarts a node. It is sent over SSH and handles one request.
+"""The part of the remote program that installs, starts and restarts a node. `maintenance` has the entry point.
 
 It requires Python 3.11 or newer, and uses only the standard library and the modules that are sent with it, such as
 `node_service` and `libraries`. All of a node's files are in one directory:
@@ -6,7 +6,7 @@ It requires Python 3.11 or newer, and uses only the standard library and the mod
     python/            an interpreter, if the machine has no suitable one (see `private_python`)
     env/               a virtual environment with the dependencies, including torch if it was requested
     releases/ID/       a virtual environment with one release, which uses the dependencies in env/
-    current            a link to the release that is started next
+    current            a link to the release that is started next; its command is current/bin/ringrift-node
     proven             a link to the last release with which the node became ready
     node.toml          the node configuration; the files that it refers to are in the same directory
     data/              the node's data directory
@@ -16,6 +16,7 @@ It requires Python 3.11 or newer, and uses only the standard library and the mod
 
 from __future__ import annotations
 
+import csv
 import errno
 import hashlib
 import io
@@ -34,23 +35,21 @@ import urllib.request
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 from ringrift_cluster.fleet.libraries import VirtualEnvironment
-from ringrift_cluster.fleet.node_service import (
-    NodeService,
-    ServiceFailed,
-    handle_request,
-    installation_lock,
-    node_folder,
-    run,
-)
+from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed, installation_lock, node_folder, run
 
 #: Number of most recent releases to keep, in addition to the releases that are in use.
 RETAINED_RELEASES = 3
 DEFAULT_PORT = 8770
 #: Interval between readiness checks of a starting node.
 POLL_INTERVAL_S = 0.2
+#: The certificate revocation list. It has no setting, because the node finds it next to the CA certificate.
+REVOCATION_LIST = "tls_ca.crl"
+COMMAND = """#!/bin/sh
+exec "$(dirname "$(readlink -f "$0")")/python" -P -m ringrift_cluster "$@"
+"""
 
 
 def format_toml_value(value: object) -> str:
@@ -132,13 +131,16 @@ class Installation:
     def do_look(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
         """Describe the machine and any existing installation, and choose the bind address for a voter at `host`."""
         bind, ports_in_use = choose_bind_address(host, ports) if host else ("", [])
+        settings = self._settings_if_installed()
         return {
             "python": platform.python_version(),
             "platform": f"{sys.platform}-{platform.machine()}",
             "service": self.service.kind,
             "folder": str(self.folder),
             "release": self.release(),
-            "joined": (self.folder / "data" / "node-token").exists(),
+            "next_release": self.current.resolve().name if self.current.is_symlink() else "",
+            "node_token": read_optional_text(self._data_dir() / "node-token"),
+            "has_root_token": "auth_token_file" in settings or "auth_token" in settings,
             "pid": self.service.pid() if self.current.is_symlink() else 0,
             "authority": self._ca_digest(),
             "bind": bind,
@@ -147,9 +149,8 @@ class Installation:
 
     def _ca_digest(self) -> str:
         """Return the SHA-256 digest of the node's CA certificate, which identifies its cluster, or an empty string."""
-        settings = self._read_settings() if (self.folder / "node.toml").exists() else {}
         try:
-            return hashlib.sha256(Path(settings["tls_ca"]).read_bytes()).hexdigest()
+            return hashlib.sha256(Path(self._settings_if_installed()["tls_ca"]).read_bytes()).hexdigest()
         except (KeyError, OSError):
             return ""
 
@@ -158,7 +159,8 @@ class Installation:
     ) -> dict[str, Any]:
         """Install a release next to the current one, which keeps running. A repeated call does only the missing steps.
 
-        In the response, `changed` is true if the node must be restarted to apply its settings.
+        If `wheel` is empty, the release is already installed. A new join token replaces the node's own token. In the
+        response, `changed` is true if the node must be restarted to apply its settings.
         """
         if not settings and not (self.folder / "node.toml").exists():
             raise ServiceFailed(
@@ -169,7 +171,10 @@ class Installation:
         with installation_lock(self.folder):
             if settings is not None and self._write_settings(files, settings):
                 self.unapplied.touch()
-            self._write_release(files[wheel], wheel, release, extras)
+            if "join_token_file" in files:
+                (self._data_dir() / "node-token").unlink(missing_ok=True)
+            wheel, data = (wheel, files[wheel]) if wheel else self._repack_release(release)
+            self._write_release(data, wheel, release, extras)
             self.service.install()
             self._delete_old_releases(release)
             if self.service.is_migrating_to_systemd():
@@ -220,6 +225,13 @@ class Installation:
             "release": release,
             "changed": self.unapplied.exists(),
         }
+
+    def _settings_if_installed(self) -> dict[str, Any]:
+        return self._read_settings() if (self.folder / "node.toml").exists() else {}
+
+    def _data_dir(self) -> Path:
+        # The node's working directory is its installation directory.
+        return self.folder / Path(self._settings_if_installed().get("data_dir", "data")).expanduser()
 
     def _read_settings(self) -> dict[str, Any]:
         """Read the node configuration file. Raises ServiceFailed if it is invalid."""
@@ -285,18 +297,24 @@ class Installation:
     def _write_settings(self, files: Mapping[str, bytes], settings: Mapping[str, Any]) -> bool:
         """Merge new settings and their files into the node configuration. Return whether anything changed."""
         path = self.folder / "node.toml"
-        existing = self._read_settings() if path.exists() else {}
+        existing = self._settings_if_installed()
         changed = False
-        merged = {**existing, "data_dir": str(self.folder / "data"), **settings}
+        merged = {"data_dir": str(self.folder / "data"), **existing, **settings}
+        old_address = _own_voter_address(existing)
+        if old_address and not _own_voter_address(merged) and merged.get("bind") in ("0.0.0.0", "::"):  # noqa: S104
+            # A former voter that listens on all interfaces took its address from the voter list.
+            merged.setdefault("advertise", old_address)
         for name, data in files.items():
-            if not name.endswith(".whl"):
-                changed |= _write_private_file(self.folder / name, data)
+            if name == REVOCATION_LIST:
+                write_private_file(self.folder / name, data)
+            elif not name.endswith(".whl"):
+                changed |= write_private_file(self.folder / name, data)
                 merged[name] = str(self.folder / name)
         # A value of None removes the setting.
         lines = [
             f"{name} = {format_toml_value(value)}\n" for name, value in sorted(merged.items()) if value is not None
         ]
-        return _write_private_file(path, "".join(lines).encode()) or changed
+        return write_private_file(path, "".join(lines).encode()) or changed
 
     def _write_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
         release_dir = self.folder / "releases" / release
@@ -313,7 +331,20 @@ class Installation:
         libraries = run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))")
         # `addsitedir` also processes the .pth files in the shared environment.
         (site_packages / "libraries.pth").write_text(f"import site; site.addsitedir({libraries!a})\n")
+        (release_dir / "bin" / "ringrift-node").write_text(COMMAND)
+        (release_dir / "bin" / "ringrift-node").chmod(0o755)
         (release_dir / "complete").touch()
+
+    def _repack_release(self, release: str) -> tuple[str, bytes]:
+        """Return the file name and content of a wheel of an installed release, from which pip installs its extras."""
+        records = list((self.folder / "releases" / release).glob("lib/python3*/site-packages/*.dist-info/RECORD"))
+        if len(records) != 1:
+            raise ServiceFailed(f"release {release} in {self.folder} is incomplete; install a release with --to")
+        site_packages, buffer = records[0].parent.parent, io.BytesIO()
+        with zipfile.ZipFile(buffer, "w", strict_timestamps=False) as archive:
+            for name, *_ in csv.reader(records[0].read_text(encoding="utf-8").splitlines()):
+                archive.write(site_packages / name, name)
+        return f"{records[0].parent.stem}-py3-none-any.whl", buffer.getvalue()
 
     def _install_libraries(self, data: bytes, wheel: str, extras: str) -> None:
         path = self.folder / wheel
@@ -332,14 +363,28 @@ class Installation:
     def _delete_old_releases(self, release: str) -> None:
         """Delete the releases that are neither in use nor among the most recent ones."""
         used = {release, self.release(), self.proven.resolve().name}
-        commands = list(_process_command_lines())
+        commands = list(process_command_lines())
         newest_first = sorted(self._releases_directory().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
         for path in newest_first[RETAINED_RELEASES:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
                 shutil.rmtree(path, ignore_errors=True)
 
 
-def _write_private_file(path: Path, data: bytes) -> bool:
+def _own_voter_address(settings: Mapping[str, Any]) -> str:
+    """Return the HOST:PORT of a node's own entry in its voter list, or an empty string."""
+    entries = (str(entry).partition("=") for entry in settings.get("cluster", ()))
+    return next((address.partition("/")[0] for name, _, address in entries if name == settings.get("node_id")), "")
+
+
+def read_optional_text(path: Path) -> str:
+    """Return the text of a file without surrounding whitespace, or an empty string if the file does not exist."""
+    try:
+        return path.read_text(encoding="utf-8-sig", errors="replace").strip()
+    except (FileNotFoundError, NotADirectoryError):
+        return ""
+
+
+def write_private_file(path: Path, data: bytes) -> bool:
     """Atomically write a file that only the current user can read. Return whether its content changed."""
     if path.exists() and path.read_bytes() == data:
         return False
@@ -350,18 +395,9 @@ def _write_private_file(path: Path, data: bytes) -> bool:
     return True
 
 
-def _process_command_lines() -> Iterator[bytes]:
+def process_command_lines() -> Iterator[bytes]:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             yield path.read_bytes()
         except OSError:
             continue
-
-
-def main(stream: BinaryIO) -> None:
-    """Handle the request in a stream and print the response."""
-
-    def handle(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
-        return dict(getattr(Installation(root, name), f"do_{op}")(files, **fields))
-
-    handle_request(stream, handle)

@@ -26,14 +26,15 @@ from executors.drivers.ssh.login import (
     log_in,
 )
 from executors.machine import torch_builds
-from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
+from ringrift_cluster.fleet import libraries, maintenance, node_service, on_machine, private_python
 from ringrift_cluster.fleet.wheel import bundled_pip_wheel
 from statemachine.settings import Machine
 
 if TYPE_CHECKING:
     import asyncssh
 
-#: The `prepare` request has a long timeout, because torch alone can be several gigabytes.
+#: These requests have a long timeout, because torch or a backup can be several gigabytes.
+SLOW_REQUESTS = ("prepare", "upload", "restore", "uninstall")
 PREPARE_TIMEOUT_S = 3600.0
 REQUEST_TIMEOUT_S = 180.0
 NO_PYTHON = 97
@@ -44,7 +45,7 @@ FIRST_PROGRESS_DELAY_S, PROGRESS_INTERVAL_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: Modules whose source code is sent to the machine, in the order in which they are loaded.
-_MODULES = (torch_builds, node_service, libraries, on_machine)
+_MODULES = (torch_builds, node_service, libraries, on_machine, maintenance)
 _BOOTSTRAP_MODULES = (node_service, private_python)
 _LOAD = """
 import sys, types
@@ -208,7 +209,7 @@ class Shell:
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
         payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
         try:
-            async with asyncio.timeout(PREPARE_TIMEOUT_S if op == "prepare" else REQUEST_TIMEOUT_S):
+            async with asyncio.timeout(PREPARE_TIMEOUT_S if op in SLOW_REQUESTS else REQUEST_TIMEOUT_S):
                 out, err, code = await self._run_remote_command(command, payload)
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
@@ -21,7 +22,7 @@ from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
-from ringrift_cluster.config.members import Member, SettingsError, parse_member
+from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupContents, BackupManifest
 from statemachine.machine import StateMachine
@@ -206,7 +207,8 @@ def restore(
     """Create a new cluster from a backup. The cluster gets a new ID, so nodes of the old cluster cannot join it by
     accident.
 
-    Models and code in the backup are verified and stored in the data directory.
+    Models and code in the backup are verified and stored in the data directory. For a cluster that was deployed over
+    SSH, use `fleet restore` instead.
 
     Exit code 2 means that the file is corrupt or that the data directory already contains a voter. Nothing is changed
     in that case.
@@ -215,7 +217,7 @@ def restore(
     from ringrift_cluster.raft.recovery import restore_from_backup as begin
 
     member = parse_first_voter(cluster, "--cluster", tls=tls)
-    contents = _read_backup_archive(file)
+    contents = read_backup_archive(file)
     manifest = contents.manifest or BackupManifest()
 
     def add_files() -> None:
@@ -242,7 +244,8 @@ def restore(
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 
-def _read_backup_archive(file: Path) -> BackupContents:
+def read_backup_archive(file: Path) -> BackupContents:
+    """Read and verify a backup. Exit with an error if it is unreadable or corrupt."""
     try:
         return backup_archive.read(file)
     except OSError as error:
@@ -259,5 +262,13 @@ def describe_restored_cluster(new_cluster: NewCluster, member: Member, data_dir:
     if new_cluster.kept:
         yield f"the old files are in {new_cluster.kept}"
     voter_spec = f"{member.id}={member.address}/{member.raft_port}"
-    yield f"start the voter: `ringrift-node serve --node-id {member.id} --cluster {voter_spec} --data-dir {data_dir}`"
-    yield "add the other flags that it used before (certificates, secret, bind address)"
+    options = ["--node-id", member.id, "--cluster", voter_spec, "--data-dir", str(data_dir)]
+    if normalized_host(member.host) != LOOPBACK:
+        options += ["--bind", member.host]
+    if member.scheme == "https":
+        options += ["--tls-ca", "CA", "--tls-cert", "CERT", "--tls-key", "KEY", "--auth-token-file", "ROOT_TOKEN"]
+    yield f"start the voter: `ringrift-node serve {shlex.join(options)}`"
+    if member.scheme == "https":
+        yield "replace CA, CERT, KEY and ROOT_TOKEN with the paths of its files, and add its other options"
+    else:
+        yield "add the other options that it used before, such as its token and cluster secret"

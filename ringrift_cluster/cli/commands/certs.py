@@ -156,11 +156,11 @@ def issue_one(
 
 
 def issue_node_certificate(
-    directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int
+    directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int, authority: KeyPair | None = None
 ) -> CertificateFile:
-    """Write a node's key and certificate, replacing any existing ones."""
+    """Write a node's key and certificate, replacing any existing ones. The default CA is the one in `directory`."""
     try:
-        pair = issue(read_key_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
+        pair = issue(authority or read_key_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
     except CertificateError as error:
         raise fail(f"{node_id}: {error}.", EXIT_USAGE) from error
     cert, key = certificate_and_key_paths(directory, node_id)
@@ -210,9 +210,19 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
     again afterwards.
     """
-    authority, revoked = read_key_pair(directory, AUTHORITY), _revoked_serials(directory)
+    written = write_browser_certificate(directory, read_key_pair(directory, AUTHORITY))
+    lines = [
+        f"{written.file} is valid for {' '.join(written.hosts)}",
+        "import it into your browser as a certificate authority, replacing the old one",
+    ]
+    emit(written, as_json, lambda _: lines)
+
+
+def write_browser_certificate(directory: Path, authority: KeyPair) -> BrowserAuthority:
+    """Write the CA certificate for browsers, for the hosts of all valid certificates in a directory."""
     # A node may still present a certificate that was replaced here.
-    issued = _read_certificate_files([*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")], revoked)
+    paths = [*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")]
+    issued = _read_certificate_files(paths, revoked_serials_in(directory))
     valid = [cert.facts for cert in issued if cert.facts.node_id and not cert.revoked and cert.facts.days_left >= 0]
     hosts = sorted({host for facts in valid for host in facts.hosts}.union(LOOPBACK_HOSTS))
     path = _browser_certificate_path(directory)
@@ -220,11 +230,7 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
         write_files((path, make_browser_authority(authority, hosts, _now()), 0o644))
     except CertificateError as error:
         raise fail(f"{directory}: {error}.", EXIT_USAGE) from error
-    lines = [
-        f"{path} is valid for {' '.join(hosts)}",
-        "import it into your browser as a certificate authority, replacing the old one",
-    ]
-    emit(BrowserAuthority(str(path), hosts), as_json, lambda _: lines)
+    return BrowserAuthority(str(path), hosts)
 
 
 def _browser_certificate_path(directory: Path) -> Path:
@@ -327,7 +333,7 @@ def show(
 
     By default, shows all certificates in --dir, and any replaced certificates that have been revoked.
     """
-    revoked_serials = _revoked_serials(directory)
+    revoked_serials = revoked_serials_in(directory)
     certificates = _read_certificate_files(files or sorted(directory.glob("*.crt")), revoked_serials)
     if not files:
         present = {cert.facts.serial for cert in certificates}
@@ -340,7 +346,8 @@ def show(
     emit(certificates, as_json, _format_certificate_table)
 
 
-def _revoked_serials(directory: Path) -> frozenset[int]:
+def revoked_serials_in(directory: Path) -> frozenset[int]:
+    """Return the serial numbers in the revocation list of a CA directory."""
     crl = _read_crl(directory / f"{AUTHORITY}.crl")
     try:
         return revoked_serial_numbers(crl) if crl is not None else frozenset()

@@ -64,6 +64,7 @@ def add(
     """Promote a follower to a voter.
 
     The follower must have caught up with the Raft log. If the node is already a voter, its new address is recorded.
+    `fleet add-voter` and `fleet replace-voter` also install the node and its credentials over SSH.
     """
     call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _format_voter_change)
     call.save_voter_addresses(call.client)

@@ -230,7 +230,7 @@ class CliContext:
         return self._open.enter_context(self.connect())
 
     @property
-    def _saved_cluster(self) -> OwnCluster | None:
+    def saved_cluster(self) -> OwnCluster | None:
         """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
         saved_cluster = own_cluster()
         return (
@@ -242,7 +242,7 @@ class CliContext:
     @property
     def ca(self) -> Path | None:
         """The cluster's CA certificate file, or None if the cluster does not use TLS."""
-        if saved_cluster := self._saved_cluster:
+        if saved_cluster := self.saved_cluster:
             return saved_cluster.ca
         ca_path = os.environ.get("RINGRIFT_TLS_CA")
         if ca_path and "-----BEGIN" in ca_path:
@@ -256,11 +256,11 @@ class CliContext:
         """The token file, or None if the token was given directly or there is no token."""
         if self.token or self.token_file:
             return self.token_file
-        return self._saved_cluster.token if self._saved_cluster else None
+        return self.saved_cluster.token if self.saved_cluster else None
 
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
-        if saved_cluster := self._saved_cluster:
+        if saved_cluster := self.saved_cluster:
             saved_cluster.keep_addresses(row.address for row in client.voters().voters if row.address)
 
     @contextmanager

@@ -40,6 +40,7 @@ from ringrift_cluster.cli.commands.fleet.install import (
     resolve_machine,
     trust_host_keys,
 )
+from ringrift_cluster.cli.commands.fleet.saved_inventory import write_inventory
 from ringrift_cluster.cli.commands.tokens import create_token_file
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
@@ -176,7 +177,8 @@ def _deploy_new_cluster(
     with _connect_to_cluster(cluster_files) as client:
         record_in_inventory(client, pending, installed, keep_folder=bool(ssh_access.root))
         if not cluster_files.token.exists():
-            _create_operator_token(client, cluster_files)
+            create_operator_token(client, cluster_files)
+        write_inventory(cluster_files, client.fleet())
         unreachable = {row.node_id for row in client.voters().voters if row.state == "silent"}
     names = [target.name for target in targets]
     gpu = next(name for number in count(1) if (name := f"gpu-{number}") not in existing)
@@ -210,8 +212,8 @@ def _connect_to_cluster(cluster_files: OwnCluster) -> Iterator[Client]:
             yield client
         except Unreachable as error:
             raise fail(
-                f"cannot reach the voters: {error}; check that they are running and that their ports are open to this"
-                " machine, then run this command again.",
+                f"cannot reach the voters: {error}; start them with `ringrift-node fleet start`, or check that their"
+                " ports are open to this machine, then run this command again.",
                 EXIT_UNAVAILABLE,
             ) from error
 
@@ -252,7 +254,7 @@ def _install_voters(
     return asyncio.run(install_all(left, orders, ssh_access, len(orders), empty_join_token, as_json=as_json))
 
 
-def _create_operator_token(client: Client, cluster_files: OwnCluster) -> None:
+def create_operator_token(client: Client, cluster_files: OwnCluster) -> None:
     """Create the operator's personal token, which can be revoked and identifies the operator in events."""
     draft = cluster_files.folder / "token.new"
     draft.unlink(missing_ok=True)
@@ -300,7 +302,7 @@ def format_created_cluster(value: CreatedCluster) -> Iterator[str]:
         yield ""
         yield f"{', '.join(value.missing)}: fix the errors above and run this command again"
     for name in value.down:
-        yield f"{name} is down; start it with `ringrift-node fleet update --restart --only {name}`"
+        yield f"{name} is down; start it with `ringrift-node fleet start {name}`"
 
 
 def _abbreviate_home(path: str) -> str:

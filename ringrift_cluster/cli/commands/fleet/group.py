@@ -11,6 +11,20 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.commands.fleet import maintenance_commands
+from ringrift_cluster.cli.commands.fleet.options import (
+    AcceptNew,
+    DryRun,
+    Extra,
+    FirstRelease,
+    Folder,
+    KeyFile,
+    Names,
+    Parallel,
+    Python,
+    SettingFiles,
+)
+from ringrift_cluster.cli.commands.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
@@ -31,28 +45,6 @@ from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
 app = Group(help="Create a cluster over SSH; add and update machines.")
-
-Parallel = Annotated[
-    int, Option("--max-parallel", help="Maximum number of machines to process at once.", min=1, max=100)
-]
-KeyFile = Annotated[
-    Path | None, Option(help="SSH private key. Default: the machine's configured key, the SSH agent, or ~/.ssh/id_*.")
-]
-SettingFiles = Annotated[
-    list[str] | None,
-    Option("--file", help="Upload a local file for a node setting, as NAME=PATH. {name} expands to the node ID."),
-]
-AcceptNew = Annotated[
-    bool, Option("--accept-new", help="Trust the SSH host keys of unknown machines without prompting.")
-]
-Folder = Annotated[
-    str,
-    Option("--dir", help="Installation directory on the machines. Default: the current one, or ~/.ringrift-node."),
-]
-Python = Annotated[str, Option(help="Python interpreter (3.11 or newer) on the machines. Default: the first found.")]
-Extra = Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")]
-Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated.")]
-DryRun = Annotated[bool, Option("--dry-run", help="Show the planned changes without making them.")]
 
 
 class IgnoredField(msgspec.Struct, frozen=True):
@@ -100,6 +92,7 @@ def import_(
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
         remarks.append(f"feature level {level} does not support prices or jump hosts; import the file again at level 3")
+    save_inventory(call, call.client.fleet())
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
         _format_import_result,
@@ -139,7 +132,7 @@ def _format_import_result(value: ImportResult) -> Iterable[Printable]:
 @app.command("list")
 def list_(call: CliContext) -> None:
     """List machines and the status of their nodes. Also lists nodes that have no machine in the inventory."""
-    call.emit(call.client.fleet(), _format_fleet_status)
+    call.emit(fetch_inventory(call, call.client), _format_fleet_status)
 
 
 def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
@@ -220,7 +213,7 @@ def install(
     hosts: Annotated[
         list[str], Argument(help="Machine names from the inventory, or SSH targets as [NAME=][USER@]ADDRESS[:PORT].")
     ],
-    to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
+    to: FirstRelease = "",
     extra: Extra = "",
     cluster: Annotated[
         str, Option(help="Voters of a cluster that is not running yet. Default: the current voters.")
@@ -234,6 +227,8 @@ def install(
     accept_new: AcceptNew = False,
 ) -> None:
     """Install and start nodes over SSH. Waits until the nodes are ready. The command is safe to repeat.
+
+    An installed node keeps its release unless --to is given, and gets a new token if the cluster rejects its token.
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
@@ -292,6 +287,10 @@ def update(
         files=file or [],
         ready_s=ready_s,
     )
+
+
+for _name, _function in maintenance_commands.COMMANDS.items():
+    app.command(_name)(_function)
 
 
 @app.command("scaling")
@@ -378,9 +377,10 @@ def _require_inventory_machine(client: Client, machine: str, *, unless_rented: b
 
 @app.command("remove")
 def remove(call: CliContext, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
-    """Remove a machine from the inventory. Its node is not affected."""
+    """Remove a machine from the inventory. Its node is not affected; see `fleet uninstall`."""
     if refused := apply_inventory_changes(
         call.client, [MachineChange(machine, None, _require_inventory_machine(call.client, machine).version)]
     ):
         raise fail(refused[0], EXIT_REFUSED)
+    save_inventory(call, call.client.fleet())
     call.emit({"removed": machine}, lambda _: [f"{machine} was removed from the inventory"])

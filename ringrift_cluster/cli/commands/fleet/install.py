@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import secrets
+import shlex
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -22,6 +23,7 @@ from msgspec import UNSET, structs
 from executors.jobs import secrets_file
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
+from ringrift_cluster.cli.commands.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail, name_and_value
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.client import Client, ClientError
@@ -31,11 +33,14 @@ from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install
 from ringrift_cluster.fleet.inventory import format_voter_entry, restrict_to_feature_level
-from ringrift_cluster.fleet.on_machine import format_toml_value
+from ringrift_cluster.fleet.on_machine import REVOCATION_LIST, format_toml_value
 from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, new_host_key
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
 from ringrift_cluster.protocol.fleet import Fleet, MachineChange
 from ringrift_cluster.protocol.tokens import NewToken
+from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
+from ringrift_cluster.security.trust import revocation_list_path
+from statemachine.cluster.tokens import node_token_name
 from statemachine.settings import Machine
 from statemachine.types import Scope
 
@@ -45,6 +50,8 @@ T = TypeVar("T")
 JOIN_TOKEN_LIFETIME_S = 3600.0
 #: How long to retry requests to an unresponsive cluster during an update.
 CLUSTER_RETRY_S = 60.0
+#: How long to retry the check of a node's token.
+TOKEN_CHECK_S = 3.0
 #: How long to retry adding a new machine to the inventory.
 INVENTORY_RETRY_S = 15.0
 #: Settings that `install` writes for every node.
@@ -137,10 +144,47 @@ class AsyncClusterRequester:
             (row.facts.release for row in peers if row.peer == node and row.status == "alive" and not row.left), ""
         )
 
-    async def join_token(self, node: str) -> str:
-        name = f"install-{node}-{secrets.token_hex(4)}"
-        request = NewToken(name=name, scope=Scope.JOIN, uses=1, expires_seconds=JOIN_TOKEN_LIFETIME_S)
-        return (await self.ask(lambda client: client.token_create(request))).secret
+
+class JoinTokens:
+    """Issues join tokens to the nodes that have no token, or a token that the cluster rejects."""
+
+    def __init__(self, call: CliContext, client: Client, *, revokes: bool = False) -> None:
+        """If `revokes` is set, another valid token of such a node is revoked. A restored backup can contain one."""
+        self._call, self._cluster, self._revokes = call, AsyncClusterRequester(client), revokes
+
+    async def issue(self, node: str, own_token: str) -> str:
+        """Return a join token, or an empty string if the node does not need one. Raises MachineFailed."""
+        if own_token and not await asyncio.to_thread(is_token_rejected, self._call, own_token):
+            return ""
+        tokens, name = (await self._cluster.ask(lambda client: client.tokens())).tokens, node_token_name(node)
+        if any(token.name == name and not token.ended for token in tokens):
+            if self._revokes:
+                await self._cluster.ask(lambda client: client.token_revoke(name, "the node has another token"))
+            elif own_token:
+                raise MachineFailed(
+                    f"the cluster has another token for this node; if no other machine runs {node}, run "
+                    f"`ringrift-node token revoke {name}` and try again"
+                )
+        request = NewToken(
+            name=f"install-{node}-{secrets.token_hex(4)}",
+            scope=Scope.JOIN,
+            uses=1,
+            expires_seconds=JOIN_TOKEN_LIFETIME_S,
+        )
+        return (await self._cluster.ask(lambda client: client.token_create(request))).secret
+
+
+def is_token_rejected(call: CliContext, token: str) -> bool:
+    """Check whether a token is malformed or the cluster rejects it. Return False if the cluster does not respond."""
+    try:
+        with replace(call, token=clean_token(token), token_file=None).connect(retry_s=TOKEN_CHECK_S) as client:
+            try:
+                client.token_own()
+            except ClientError as error:
+                return error.code in ("unauthorized", "token_over")
+    except UnusableSecret:
+        return True
+    return False
 
 
 @dataclass(frozen=True)
@@ -151,6 +195,18 @@ class NamedMachine:
     machine: Machine
     #: Version of the machine's inventory record, or 0 if it has no record yet.
     version: int = 0
+
+    def is_at(self, machine: Machine) -> bool:
+        """Check whether an inventory entry has the same SSH server."""
+        return (self.machine.address, self.machine.port) == (machine.address, machine.port)
+
+    def as_argument(self) -> str:
+        """Return the machine as a command-line argument that does not depend on the inventory."""
+        machine = self.machine
+        options = [("-p", machine.port != 22 and machine.port), ("-i", machine.key_file), ("-J", machine.jump)]
+        words = [str(word) for option in options if option[1] for word in option]
+        login = f"{machine.user}@{machine.address}".removeprefix("@")
+        return shlex.quote(f"{self.name}={shlex.join(['ssh', *words, login]) if words else login}")
 
 
 def resolve_machine(text: str, fleet: Fleet) -> NamedMachine:
@@ -245,14 +301,19 @@ def install_nodes(
         # The default address may belong to a different cluster than the one being created.
         call = replace(call, api=",".join(parse_member(voter).address for voter in voters))
     with call.connect() as client:
-        fleet = Fleet([], []) if voters else client.fleet()
+        fleet = Fleet([], []) if voters else fetch_inventory(call, client)
         voters = voters or voter_addresses(client)
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
             overrides = parse_node_settings(settings, known=not to)
             orders = {
                 target.name: InstallSpec(
-                    wheel, voters, extra, overrides, read_setting_files(files, target.name, call.ca)
+                    wheel,
+                    voters,
+                    extra,
+                    overrides,
+                    read_setting_files(files, target.name, call.ca),
+                    keeps_release=not to,
                 )
                 for target in targets
             }
@@ -261,9 +322,16 @@ def install_nodes(
             raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
         targets = trust_host_keys(targets, way, accept_new=accept_new)
         needs_token = call.token is not None or call.token_file_path is not None
-        join_token = AsyncClusterRequester(client).join_token if needs_token else empty_join_token
+        join_token = JoinTokens(call, client).issue if needs_token else empty_join_token
         installed = asyncio.run(install_all(targets, orders, way, max_parallel, join_token, as_json=call.as_json))
         record_in_inventory(client, targets, installed, keep_folder=bool(way.root))
+        save_inventory(call, client.fleet())
+    if not to and (kept := [name for name, result in installed.items() if result.release != wheel.release]):
+        print_text(
+            f"kept the installed release on {', '.join(kept)}; to deploy {wheel.release}, the release of this command,"
+            " run `ringrift-node fleet update --restart`",
+            err=True,
+        )
     if len(installed) < len(targets):
         raise Exit(EXIT_REFUSED)
 
@@ -287,6 +355,8 @@ def read_setting_files(assignments: list[str], node: str, ca: Path | None = None
     if ca is not None:
         paths.setdefault("tls_ca", str(ca))
     contents = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}
+    if ca is not None and paths["tls_ca"] == str(ca) and revocation_list_path(ca).exists():
+        contents[REVOCATION_LIST] = revocation_list_path(ca).read_bytes()
     if secrets := contents.get("program_env_file"):
         try:
             secrets_file.parse(text_files.decode_text(secrets))
@@ -310,7 +380,7 @@ async def install_all(
     orders: Mapping[str, InstallSpec],
     ssh_access: SshAccessOptions,
     max_parallel: int,
-    join_token: Callable[[str], Awaitable[str]],
+    join_token: Callable[[str, str], Awaitable[str]],
     *,
     as_json: bool,
     start: bool = True,
@@ -344,7 +414,7 @@ async def install_all(
     return {result.name: result for result in await asyncio.gather(*map(install_one, targets)) if result is not None}
 
 
-async def empty_join_token(node: str) -> str:
+async def empty_join_token(node: str, own_token: str) -> str:
     return ""
 
 

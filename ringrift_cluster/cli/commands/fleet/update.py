@@ -16,6 +16,7 @@ from ringrift_cluster.cli.commands.fleet.install import (
     require_wheel,
     with_host_keys,
 )
+from ringrift_cluster.cli.commands.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.fleet import update as updating
@@ -47,7 +48,7 @@ def update_nodes(
 ) -> None:
     """Update nodes and print each result. Exit with code 1 if a machine that was not skipped lacks the release."""
     wheel = require_wheel(to)
-    fleet, leader = call.client.fleet(), call.client.leader().leader_id
+    fleet, leader = fetch_inventory(call, call.client), call.client.leader().leader_id
     if unknown := update_order.unknown_names(fleet, [*only, *skip]):
         raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
     order = update_order.plan_rolling_update(fleet, leader, only, skip)

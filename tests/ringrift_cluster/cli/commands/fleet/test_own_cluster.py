@@ -78,7 +78,7 @@ def test_required_manual_steps_are_printed_after_cluster_creation(monkeypatch: p
     monkeypatch.setenv("RINGRIFT_API", "elsewhere:1")
     said = "\n".join(format_created_cluster(msgspec.structs.replace(made, missing=["b"], down=["c"])))
     assert mentions(said, "b")
-    assert "ringrift-node fleet update --restart --only c" in said
+    assert "ringrift-node fleet start c" in said
     assert "unset RINGRIFT_API" in said
 
 

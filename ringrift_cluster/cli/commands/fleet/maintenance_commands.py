@@ -1,0 +1,223 @@
+"""The `fleet` commands that maintain an installed cluster. Each imports its implementation only when it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Self
+
+from ringrift_cluster.cli.commands.fleet.options import (
+    AcceptNew,
+    CaKey,
+    Extra,
+    FirstRelease,
+    Folder,
+    KeyFile,
+    NodeSettings,
+    Python,
+)
+from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Json, fail
+
+if TYPE_CHECKING:
+    from ringrift_cluster.cli.commands.fleet.machines import Machines
+
+_TARGET = "name from the inventory, or an SSH target as [NAME=][USER@]ADDRESS[:PORT]"
+Hosts = Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}. Default: all.")]
+Address = Annotated[
+    str, Option(help="Host name or IP address at which the other voters reach the new voter. Default: its SSH address.")
+]
+
+
+@dataclass(frozen=True)
+class SshOptions:
+    """The options of every command that logs in to machines."""
+
+    folder: Folder = ""
+    python: Python = ""
+    key_file: KeyFile = None
+    accept_new: AcceptNew = False
+    forget_host_key: Annotated[
+        list[str] | None,
+        Option(help="Ignore the host key that the inventory has for this reinstalled machine. May be repeated."),
+    ] = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        pass
+
+    def machines(self, *, as_json: bool) -> Machines:
+        from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
+        from ringrift_cluster.cli.commands.fleet.machines import Machines
+
+        access = build_ssh_access(self.folder, self.python, self.key_file)
+        return Machines(access, self.accept_new, as_json, self.forget_host_key or ())
+
+
+def start(
+    ssh: SshOptions,
+    call: CliContext,
+    hosts: Hosts = None,
+    ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
+) -> None:
+    """Start stopped nodes over SSH, even if the whole cluster is down. Releases and settings are not changed.
+
+    The exit code is 0 if all nodes are ready, and 1 otherwise.
+    """
+    from ringrift_cluster.cli.commands.fleet.start import start_nodes
+
+    start_nodes(call, ssh.machines(as_json=call.as_json), hosts or [], ready_s)
+
+
+def stop(
+    ssh: SshOptions,
+    call: CliContext,
+    hosts: Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}.")] = None,
+    all_: Annotated[bool, Option("--all", help="Stop every node, and therefore the cluster.")] = False,
+) -> None:
+    """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire."""
+    from ringrift_cluster.cli.commands.fleet.start import stop_nodes
+
+    if bool(hosts) == all_:
+        raise fail("specify either the machines to stop or --all.", EXIT_USAGE)
+    stop_nodes(call, ssh.machines(as_json=call.as_json), hosts or [])
+
+
+def add_voter(
+    ssh: SshOptions,
+    call: CliContext,
+    new: Annotated[str, Argument(help=f"The new voter, as a {_TARGET}.")],
+    address: Address = "",
+    ca_key: CaKey = None,
+    to: FirstRelease = "",
+    extra: Extra = "",
+    set_: NodeSettings = None,
+) -> None:
+    """Install a voter over SSH, and update the voter list on every machine. The command is safe to repeat."""
+    from ringrift_cluster.cli.commands.fleet.voters import change_voter, voter_spec
+
+    change_voter(call, ssh.machines(as_json=call.as_json), "", new, address, ca_key, voter_spec(to, extra, set_ or []))
+
+
+def replace_voter(
+    ssh: SshOptions,
+    call: CliContext,
+    old: Annotated[str, Argument(help="The voter to replace. It may be running or lost.", names="node")],
+    new: Annotated[
+        str, Argument(help=f"The new voter, as a {_TARGET}. Default: rebuild the old voter on its machine.")
+    ] = "",
+    address: Address = "",
+    ca_key: CaKey = None,
+    to: FirstRelease = "",
+    extra: Extra = "",
+    set_: NodeSettings = None,
+) -> None:
+    """Replace a voter over SSH, and update the voter list on every machine.
+
+    The command refuses a change that would cost the cluster its quorum. After an interruption, run it again.
+    """
+    from ringrift_cluster.cli.commands.fleet.voters import change_voter, voter_spec
+
+    if not old:
+        raise fail("the name of the old voter is empty; see `ringrift-node voters list`.", EXIT_USAGE)
+    spec = voter_spec(to, extra, set_ or [])
+    change_voter(call, ssh.machines(as_json=call.as_json), old, new or old, address, ca_key, spec)
+
+
+def renew_certs(
+    ssh: SshOptions,
+    call: CliContext,
+    hosts: Hosts = None,
+    ca_key: CaKey = None,
+    days: Annotated[int, Option(help="Validity period in days. Browsers accept at most 825.", min=1, max=36_500)] = 825,
+) -> None:
+    """Renew the certificates of the nodes and for browsers, and distribute the revocation list.
+
+    No node is restarted. The command also works after the certificates have expired. The exit code is 0 if every
+    machine has the new files, and 1 otherwise.
+    """
+    from ringrift_cluster.cli.commands.fleet.certificates import renew_certificates
+
+    renew_certificates(call, ssh.machines(as_json=call.as_json), hosts or [], ca_key, days)
+
+
+def restore(
+    ssh: SshOptions,
+    file: Annotated[Path, Argument(help="A file created by `backup`.")],
+    hosts: Annotated[
+        list[str] | None, Argument(help=f"The new voters, each as a {_TARGET}. Default: the old voters.")
+    ] = None,
+    cluster: Annotated[
+        str,
+        Option(help="Addresses that the voters use to reach each other, as NAME=ADDRESS:PORT,... Default: unchanged."),
+    ] = "",
+    replace_logs: Annotated[
+        bool, Option("--replace-logs", help="Move the Raft logs of stopped voters aside, although they may be newer.")
+    ] = False,
+    ca_key: CaKey = None,
+    to: FirstRelease = "",
+    extra: Extra = "",
+    set_: NodeSettings = None,
+    as_json: Json = False,
+) -> None:
+    """Restore a cluster from a backup over SSH, and reconnect its followers.
+
+    The command changes nothing while an old voter responds. The exit code is 0 if all voters and all reachable
+    followers are ready, and 1 otherwise.
+    """
+    from ringrift_cluster.cli.commands.fleet.restore import restore_cluster
+    from ringrift_cluster.cli.commands.fleet.voters import voter_spec
+
+    restore_cluster(
+        ssh.machines(as_json=as_json),
+        file,
+        hosts or [],
+        cluster=cluster,
+        replace_logs=replace_logs,
+        ca_key=ca_key,
+        spec=voter_spec(to, extra, set_ or []),
+    )
+
+
+def uninstall(
+    ssh: SshOptions,
+    call: CliContext,
+    host: Annotated[str, Argument(help=f"The machine, as a {_TARGET}.")],
+    purge: Annotated[bool, Option("--purge", help="Also delete the node's data directory and log.")] = False,
+    drain: Annotated[
+        bool, Option("--drain", help="First wait until the node's jobs have finished and its last copies are saved.")
+    ] = False,
+    offline: Annotated[
+        bool,
+        Option(
+            "--offline", help="The cluster is permanently shut down, so skip the checks for voters and last copies."
+        ),
+    ] = False,
+) -> None:
+    """Remove a node from the cluster, and delete its service, programs and secrets. Its data is kept by default.
+
+    The command refuses a voter, and a node that has running jobs or the last copy of a file.
+    """
+    from ringrift_cluster.cli.commands.fleet.uninstall import uninstall_node, uninstall_offline
+
+    if offline and drain:
+        raise fail("--drain needs a running cluster, so it cannot be combined with --offline.", EXIT_USAGE)
+    machines = ssh.machines(as_json=call.as_json)
+    if offline:
+        uninstall_offline(call, machines, host, purge=purge)
+    else:
+        uninstall_node(call, machines, host, purge=purge, drain=drain)
+
+
+COMMANDS: dict[str, Callable[..., None]] = {
+    "start": start,
+    "stop": stop,
+    "add-voter": add_voter,
+    "replace-voter": replace_voter,
+    "renew-certs": renew_certs,
+    "restore": restore,
+    "uninstall": uninstall,
+}

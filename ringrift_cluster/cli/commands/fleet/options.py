@@ -1,0 +1,41 @@
+"""Options that several `fleet` commands share."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+from ringrift_cluster.cli.core.command import Option
+
+Parallel = Annotated[
+    int, Option("--max-parallel", help="Maximum number of machines to process at once.", min=1, max=100)
+]
+KeyFile = Annotated[
+    Path | None, Option(help="SSH private key. Default: the machine's configured key, the SSH agent, or ~/.ssh/id_*.")
+]
+SettingFiles = Annotated[
+    list[str] | None,
+    Option("--file", help="Upload a local file for a node setting, as NAME=PATH. {name} expands to the node ID."),
+]
+AcceptNew = Annotated[
+    bool, Option("--accept-new", help="Trust the SSH host keys of unknown machines without prompting.")
+]
+Folder = Annotated[
+    str,
+    Option("--dir", help="Installation directory on the machines. Default: the current one, or ~/.ringrift-node."),
+]
+Python = Annotated[str, Option(help="Python interpreter (3.11 or newer) on the machines. Default: the first found.")]
+Extra = Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")]
+Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated.")]
+DryRun = Annotated[bool, Option("--dry-run", help="Show the planned changes without making them.")]
+FirstRelease = Annotated[
+    str,
+    Option(
+        "--to",
+        help="Wheel file or Git commit to install. Default: the installed release; for a new node, that of this CLI.",
+    ),
+]
+CaKey = Annotated[
+    Path | None, Option(help="Private key of the cluster's CA. Default: certs/ca.key in ~/.config/ringrift.")
+]
+NodeSettings = Annotated[list[str] | None, Option("--set", help="Node setting for the new voters, as NAME=VALUE.")]

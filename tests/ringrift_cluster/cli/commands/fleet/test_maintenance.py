@@ -1,0 +1,415 @@
+"""Tests the guards of the `fleet` maintenance commands against a served state and machines without SSH or processes.
+
+tests/cluster/test_fleet_lifecycle.py runs the commands on real machines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import socket
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.certs import issue_node_certificate, make_authority_files
+from ringrift_cluster.cli.commands.fleet import restore, saved_inventory, uninstall
+from ringrift_cluster.cli.commands.fleet.install import JoinTokens, NamedMachine, resolve_machine
+from ringrift_cluster.cli.commands.fleet.machines import Machines, named_machines
+from ringrift_cluster.cli.commands.fleet.voters import change_obstacle
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.fleet import maintenance
+from ringrift_cluster.fleet.install import InstallSpec
+from ringrift_cluster.fleet.maintenance import Maintenance
+from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
+from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
+from ringrift_cluster.fleet.wheel import Wheel
+from ringrift_cluster.protocol.fleet import Fleet, MachineView
+from ringrift_cluster.protocol.peers import PeerView
+from ringrift_cluster.protocol.voters import VoterList, VoterRow
+from ringrift_cluster.security.secret_text import hash_secret
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.peers import LeavePeer
+from statemachine.commands.tokens import CreateToken, RevokeToken
+from statemachine.replica import VoterState
+from statemachine.settings import Machine, Rented
+from statemachine.types import Scope, VoterInfo
+from tests.support import state_machine as steps
+from tests.support.feeding import Voter, services_of
+from tests.support.served import served
+
+MODEL = steps.digest_of("model")
+ROOT_TOKEN = "root-token-of-this-cluster"
+NAMES = ("a", "b", "c", "gpu-1")
+
+
+class Site:
+    """A cluster with the voters a, b and c and the follower gpu-1, and the directories of their machines."""
+
+    def __init__(self, folder: Path, voter: Voter, url: str, ports: list[int]) -> None:
+        self.folder, self.voter, self.url = folder, voter, url
+        self.own = OwnCluster(folder / "operator")
+        self.running: set[str] = set()
+        self.unreachable: set[str] = set()
+        self.requests: list[tuple[str, str]] = []
+        self.ports = dict(zip("abc", ports, strict=True))
+        self.cluster = [f"{name}=127.0.0.1:{port}/{index}" for index, (name, port) in enumerate(self.ports.items(), 1)]
+        make_authority_files(self.own.certs, "test", 3650)
+        self.own.token.write_text(ROOT_TOKEN)
+        self.own.keep_addresses([url])
+        voters = [
+            VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
+            for index, (name, port) in enumerate(self.ports.items(), 1)
+        ]
+        voter.run(*(steps.node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters)))
+        voter.run(*(RaiseFeatureLevel(level) for level in (2, 3)))
+        voter.run(CreateToken("node:gpu-1", Scope.NODE, hash_secret("node-secret"), "gpu-1"))
+        for name in NAMES:
+            voter.run(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
+            self.install(name)
+        for name in "abc":
+            issue_node_certificate(self.own.certs, name, True, ("127.0.0.1",), 10)
+            (self.folder / name / "data/raft").mkdir()
+            (self.folder / name / "data/raft/journal.db").touch()
+
+    def install(self, name: str) -> None:
+        node = Maintenance(str(self.folder), name)
+        (node.folder / "data").mkdir(parents=True)
+        (node.folder / "lock").touch()
+        files = {"tls_ca": self.own.ca.read_bytes()} | ({"tls_cert": b"", "tls_key": b""} if name in "abc" else {})
+        node._write_settings(files, {"node_id": name, "cluster": self.cluster})
+
+    def make_foreign(self, name: str) -> None:
+        Maintenance(str(self.folder), name)._write_settings({"tls_ca": b"another"}, {"cluster": ["x=127.0.0.1:1"]})
+
+    def run(self, *words: str, code: int = 0) -> str:
+        result = CliRunner().invoke(app, list(words))
+        assert result.exit_code == code, f"{words}: {result.output} {result.exception!r}"
+        return result.output
+
+    def refuses(self, *words: str, code: int = 1) -> str:
+        """Run a `fleet` command that must fail without changing a machine or the cluster."""
+        self.requests.clear()
+        state = self.voter.machine.state
+        before = (dict(state.peers), dict(state.settings), dict(state.tokens))
+        output = self.run("fleet", *words, code=code)
+        assert {op for _, op in self.requests} <= {"inspect", "probe"}
+        assert (dict(state.peers), dict(state.settings), dict(state.tokens)) == before
+        return output
+
+    def back_up(self) -> str:
+        """Take a backup, after which the operator can no longer reach the cluster."""
+        self.run("backup", str(self.folder / "backup"))
+        self.own.keep_addresses([f"http://127.0.0.1:{self.ports['a']}"])
+        return str(self.folder / "backup")
+
+
+class LocalShell:
+    """Handles the requests for one machine in this process."""
+
+    user = "me"
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.site, self.name = site, name
+
+    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+        self.site.requests.append((self.name, op))
+        if op == "ready":
+            return {"ready": True}
+        if op == "stop" and self.name in self.site.voter.machine.state.peers:
+            self.site.voter.run(LeavePeer(self.name, 1))
+        try:
+            response = getattr(Maintenance(str(self.site.folder), self.name), f"do_{op}")(files, **fields)
+        except ServiceFailed as error:
+            raise MachineFailed(str(error)) from error
+        return json.loads(json.dumps(response))
+
+    async def close(self) -> None:
+        pass
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Voter, str]]:
+    """Serve one application for all tests, because creating it is slow."""
+    voter = Voter("a", tmp_path_factory.mktemp("voter"))
+
+    async def voter_states() -> list[VoterState]:
+        return [VoterState(name, "voter", 0, 0, 0) for name in "abc"]
+
+    voter.voter_states = voter_states  # type: ignore[method-assign]
+    with served(create_app(services_of(voter, {}, token=ROOT_TOKEN))) as url:
+        yield voter, url
+
+
+@pytest.fixture
+def listeners() -> Iterator[list[socket.socket]]:
+    """Reserve the ports of the voters. They refuse connections until a test calls `listen`."""
+    with socket.socket() as a, socket.socket() as b, socket.socket() as c:
+        for listener in (a, b, c):
+            listener.bind(("127.0.0.1", 0))
+        yield [a, b, c]
+
+
+@pytest.fixture
+def site(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: tuple[Voter, str], listeners: list[socket.socket]
+) -> Site:
+    voter, url = server
+    voter.adopt(type(voter.machine)())
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
+    monkeypatch.setattr(NodeService, "_kind", staticmethod(lambda: "process"))
+    site = Site(tmp_path, voter, url, [listener.getsockname()[1] for listener in listeners])
+
+    async def open_shell(name: str, *arguments: Any) -> LocalShell:
+        if name in site.unreachable:
+            raise MachineFailed("no route to host")
+        return LocalShell(site, name)
+
+    monkeypatch.setattr(Shell, "open", open_shell)
+    monkeypatch.setattr(NodeService, "pid", lambda service: int(service.name in site.running))
+    monkeypatch.setattr(NodeService, "restart", lambda service: site.running.add(service.name))
+    monkeypatch.setattr(NodeService, "stop", lambda service: site.running.discard(service.name))
+    monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 0.02)
+    monkeypatch.setattr(saved_inventory, "OPTIONAL_RETRY_S", 0.0)
+    monkeypatch.setattr(
+        "ringrift_cluster.cli.commands.fleet.voters.voter_spec",
+        lambda *options: InstallSpec(Wheel("", b""), (), keeps_release=True),
+    )
+    return site
+
+
+def test_start_uses_the_saved_inventory_and_starts_all_voters_before_it_waits(site: Site) -> None:
+    site.run("fleet", "list")
+    site.back_up()
+    for name in NAMES:
+        (site.folder / name / "current").symlink_to("releases/1")
+    site.unreachable.add("c")
+    site.run("fleet", "start", code=1)
+    assert site.running == {"a", "b", "gpu-1"}
+    assert site.requests[:3] == [("a", "start"), ("b", "start"), ("a", "ready")]
+    site.own.machines.write_text("corrupt")
+    site.refuses("start", code=2)
+    site.refuses("stop", code=2)
+    site.run("fleet", "stop", "a=me@127.0.0.1")
+    assert site.running == {"b", "gpu-1"}
+
+
+def test_uninstall_removes_the_node_its_token_and_its_inventory_entry(site: Site) -> None:
+    site.run("fleet", "uninstall", "gpu-1")
+    state = site.voter.machine.state
+    assert "gpu-1" not in {*state.peers, *state.machines()}
+    assert state.tokens["node:gpu-1"].ended
+    assert (site.folder / "gpu-1/data").is_dir()
+    # The name now belongs to another machine, whose node the purge of the old machine must not affect.
+    site.voter.run(steps.node("gpu-1", feature_level=4), steps.setting("machine/gpu-1", Machine("127.0.0.2")))
+    site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1", "--purge")
+    assert not (site.folder / "gpu-1").exists()
+    assert not state.peers["gpu-1"].draining
+    assert "gpu-1" in state.machines()
+
+
+@pytest.mark.parametrize("options", [(), ("--drain", "--purge")])
+def test_uninstall_refuses_a_voter(site: Site, options: tuple[str, ...]) -> None:
+    assert "replace-voter b" in site.refuses("uninstall", "b", *options)
+
+
+def test_uninstall_refuses_the_holder_of_a_last_copy_even_if_it_is_dead(site: Site) -> None:
+    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    assert MODEL[:12] in site.refuses("uninstall", "gpu-1", "--purge")
+    site.voter.run(LeavePeer("gpu-1", 1))
+    assert MODEL[:12] in site.refuses("uninstall", "gpu-1", "--purge")
+    site.run("fleet", "uninstall", "gpu-1", "--purge", "--drain", code=1)
+    assert ("gpu-1", "uninstall") not in site.requests
+
+
+def test_uninstall_notices_a_last_copy_that_appears_while_the_node_stops(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "b"))
+    monkeypatch.setattr(NodeService, "stop", lambda service: site.voter.run(LeavePeer("b", 1)))
+    assert MODEL[:12] in site.run("fleet", "uninstall", "gpu-1", "--purge", code=1)
+    assert ("gpu-1", "uninstall") not in site.requests
+
+
+def test_uninstall_refuses_running_jobs_and_an_unknown_number_of_last_copies(site: Site) -> None:
+    with CliContext(site.url).connect() as client:
+        view = client.peer("gpu-1")
+    job: Any = object()
+    assert not uninstall.data_obstacle("gpu-1", view)
+    assert "--drain" in uninstall.data_obstacle("gpu-1", replace(view, jobs=[job]))
+    assert uninstall.data_obstacle("gpu-1", PeerView(view.peer, []))
+
+
+def test_uninstall_refuses_a_machine_that_the_cluster_cannot_vouch_for(site: Site) -> None:
+    site.refuses("uninstall", "gpu-1=me@127.0.0.2")
+    site.refuses("uninstall", "missing=me@127.0.0.1")
+    site.unreachable.add("gpu-1")
+    site.refuses("uninstall", "gpu-1")
+    site.unreachable.clear()
+    site.make_foreign("gpu-1")
+    assert "another cluster" in site.refuses("uninstall", "gpu-1")
+
+
+def test_uninstall_refuses_a_billed_cloud_machine(site: Site) -> None:
+    site.voter.run(steps.setting("machine/gpu-1", Machine(address="127.0.0.1", rented=Rented(type="l4"))))
+    assert "fleet terminate gpu-1" in site.refuses("uninstall", "gpu-1")
+
+
+def test_offline_uninstall_refuses_while_a_voter_runs(site: Site, listeners: list[socket.socket]) -> None:
+    site.run("fleet", "list")
+    site.running.add("a")
+    site.refuses("uninstall", "a", "--offline")
+    site.run("fleet", "uninstall", "b", "--offline")
+    assert (site.folder / "b/data/raft/journal.db").exists()
+    listeners[2].listen()
+    site.refuses("uninstall", "gpu-1", "--offline")
+    site.refuses("uninstall", "gpu-1", "--offline", "--drain", code=2)
+
+
+def test_restore_refuses_while_an_old_voter_responds_or_runs(
+    site: Site, listeners: list[socket.socket], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = site.back_up()
+    site.running.add("b")
+    assert "running: b." in site.refuses("restore", backup, "--replace-logs")
+    site.running.clear()
+    # A voter that was added after the backup, and that only the other machines can reach.
+    monkeypatch.setattr(restore, "responding_voters", lambda addresses: [])
+    with socket.create_server(("127.0.0.1", 0)) as newer:
+        address = f"127.0.0.1:{newer.getsockname()[1]}"
+        Maintenance(str(site.folder), "gpu-1").do_set_voters({}, [f"e={address}"])
+        assert address in site.refuses("restore", backup, "--replace-logs")
+    monkeypatch.setattr(restore, "responding_voters", maintenance.responding_voters)
+    # A hung voter on machines without SSH access.
+    site.unreachable.update(NAMES)
+    listeners[2].listen()
+    assert f"127.0.0.1:{site.ports['c']}" in site.refuses("restore", backup, "n=me@127.0.0.1", "--replace-logs")
+
+
+def test_restore_refuses_raft_logs_and_unsuitable_machines(site: Site) -> None:
+    backup = site.back_up()
+    assert "--replace-logs" in site.refuses("restore", backup)
+    assert "--replace-logs" in site.refuses("restore", backup, "n=me@127.0.0.1")
+    site.refuses("restore", backup, "a", "b", "--replace-logs", code=2)
+    site.refuses("restore", str(site.own.token), "--replace-logs", code=2)
+    site.refuses("restore", backup, "--replace-logs", "--ca-key", str(site.own.certs / "a.key"), code=2)
+    (site.folder / "gpu-1/current").symlink_to("releases/0.3.0-1a2b3c4d")
+    assert "--to" in site.refuses("restore", backup, "--replace-logs")
+    site.make_foreign("b")
+    assert "another cluster" in site.refuses("restore", backup, "--replace-logs")
+    site.unreachable.add("a")
+    assert "a is unreachable" in site.refuses("restore", backup, "--replace-logs")
+
+
+def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: Site) -> None:
+    backup = Path(site.back_up())
+    site.make_foreign("gpu-1")
+    site.unreachable.add("c")
+    machines = Machines(SshAccessOptions(), False, False)
+    plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+    assert [(target.name, member.port) for target, member in plan.voters] == [("a", site.ports["a"])]
+    assert [target.name for target in plan.followers] == ["b"]
+    assert (plan.absent, plan.unchecked_voters) == (["c", "gpu-1"], ["c"])
+
+
+def test_a_follower_at_the_address_of_an_old_voter_is_not_a_voter(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 30.0)
+    port = int(site.url.rpartition(":")[2])
+    assert maintenance.may_be_voter("127.0.0.1", port)
+    monkeypatch.setattr(site.voter, "says", site.voter.says)
+    site.voter.pretend(role="follower")
+    assert not maintenance.may_be_voter("127.0.0.1", port)
+
+
+@pytest.mark.parametrize(
+    ("voters", "old", "new", "is_allowed"),
+    [
+        ("ABc", "c", "d", True),
+        ("ABc", "c", "c", True),
+        ("ABC", "", "d", True),
+        ("A", "a", "d", True),
+        ("ABc", "b", "d", True),
+        ("ABcD", "c", "d", True),  # Interrupted after the addition.
+        ("AB", "c", "c", True),  # Interrupted after the removal.
+        ("ABD", "c", "d", True),  # Repeated after completion.
+        ("ABC", "x", "d", False),
+        ("ABC", "d", "e", False),
+        ("ABC", "c", "b", False),
+        ("A", "a", "a", False),
+        ("ABc", "b", "b", False),
+        ("abc", "c", "d", False),
+    ],
+)
+def test_a_voter_change_is_refused_if_it_is_invalid_or_endangers_the_quorum(
+    voters: str, old: str, new: str, is_allowed: bool
+) -> None:
+    """Capital letters are voters that are up to date. The first voter is the leader if it is up to date."""
+    rows = [VoterRow(name.lower(), "", "", "", "", "voter" if name.isupper() else "silent", 0, 0, 0) for name in voters]
+    obstacle = change_obstacle(VoterList(rows, 1, "a" if voters[0].isupper() else None), old, new, "abcd")
+    assert bool(obstacle) != is_allowed
+
+
+def test_a_voter_is_not_removed_before_its_replacement_has_passed_all_checks(site: Site) -> None:
+    assert "another machine" in site.refuses("replace-voter", "c", "c=me@127.0.0.2")
+    site.refuses("replace-voter", "c", "--address", "192.0.2.1", code=2)
+    assert "appears twice" in site.refuses("replace-voter", "c", "d=me@127.0.0.1", code=2)
+    site.refuses("replace-voter", "c", "--api", site.url.replace("127.0.0.1", "localhost"), code=2)
+    site.unreachable.update("abc")
+    site.refuses("replace-voter", "c")
+    assert "root token" in site.refuses("replace-voter", "c", "gpu-1", "--address", "127.0.0.2")
+    site.make_foreign("gpu-1")
+    assert "another cluster" in site.refuses("replace-voter", "c", "gpu-1")
+    (site.own.certs / "ca.key").unlink()
+    assert "--ca-key" in site.refuses("replace-voter", "c", code=2)
+
+
+def test_renewal_skips_revoked_and_foreign_nodes_and_copies_the_revocation_list(site: Site) -> None:
+    site.refuses("renew-certs", "--days", "4000", code=2)
+    site.run("certs", "revoke", "b", "--dir", str(site.own.certs))
+    site.make_foreign("c")
+    site.run("fleet", "renew-certs", code=1)
+    assert (site.folder / "a/tls_cert").read_bytes() == (site.own.certs / "a.crt").read_bytes()
+    assert [(site.folder / name / "tls_cert").read_bytes() for name in "bc"] == [b"", b""]
+    assert (site.folder / "gpu-1/tls_ca.crl").read_bytes() == (site.own.certs / "ca.crl").read_bytes()
+    assert site.own.browser_ca.exists()
+    site.run("fleet", "renew-certs", "b")
+    assert (site.folder / "b/tls_key").read_bytes() == (site.own.certs / "b.key").read_bytes()
+
+
+def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) -> None:
+    call = CliContext(site.url)
+
+    def issue(own_token: str, *, revokes: bool = False) -> str:
+        with call.connect() as client:
+            return asyncio.run(JoinTokens(call, client, revokes=revokes).issue("gpu-1", own_token))
+
+    assert not issue("node-secret")
+    with pytest.raises(MachineFailed, match="token revoke node:gpu-1"):
+        issue("newer-secret")
+    assert issue("")
+    assert not site.voter.machine.state.tokens["node:gpu-1"].ended
+    assert issue("newer-secret", revokes=True)
+    assert site.voter.run(RevokeToken("node:gpu-1")) == [False], "it has been revoked already"
+    assert all(issue(own_token) for own_token in ("node-secret", "newer-secret", "cor\nrupt"))
+
+
+def test_the_host_key_of_a_name_applies_only_to_its_old_machine() -> None:
+    machine = Machine("127.0.0.1", 2200, user="me", host_key="key", key_file="/my keys/id")
+    fleet = Fleet([MachineView("a", machine, 1, "a", "up", "", True)], [])
+    argument = NamedMachine("a", machine).as_argument()
+    assert resolve_machine(shlex.split(argument)[0], fleet).machine == machine
+    (same,), (moved,) = named_machines(["a"], fleet), named_machines(["a=me@127.0.0.2"], fleet)
+    assert (same.machine.host_key, moved.machine.host_key) == ("key", "")
+    (reinstalled,) = Machines(SshAccessOptions(), False, False, ["a"]).trusted([same])
+    assert reinstalled.machine.host_key == ""
