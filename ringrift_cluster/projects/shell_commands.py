@@ -18,7 +18,7 @@ from ringrift_cluster.projects.manifest_tables import BuildCommands
 
 _PYTHON = re.compile(r"python3?")
 #: One unit of a command line: an escaped character, a literal brace, a shell variable, a placeholder or a character.
-_UNIT = re.compile(r"\\[^{}]|\{\{|\}\}|\$\{[^{}]*\}|\{[A-Za-z0-9][A-Za-z0-9._:@/+-]*\}|.", re.DOTALL)
+_UNIT = re.compile(r"\\[^{}]|\{\{|\}\}|\$\{[^{}]*\}|\{[A-Za-z0-9](?: ?[A-Za-z0-9._:@/+-])*\}|.", re.DOTALL)
 _ASSIGNMENT = re.compile(r"[A-Za-z_][A-Za-z0-9_]*=")
 _SHELL_BUILTINS = ("cd", "source", ".", "export", "set", "exec", "ulimit", "umask", "for", "if", "while")
 _WORD_SEPARATORS = frozenset(" \t\n;&|<>()")
@@ -106,6 +106,12 @@ def _refuse_typographic_character(character: str, *, starts_word: bool) -> None:
         raise ValueError(f"found {name} (U+{ord(character):04X}); replace it with {replacement}, or quote it")
 
 
+def _split_units(units: list[tuple[str, str]]) -> list[str]:
+    """Split at unquoted spaces, except for those in the name of a placeholder such as `{Skill Level}`."""
+    escaped = (unit.replace(" ", "\\ ") if unit[0] == "{" and not quote else unit for unit, quote in units)
+    return shlex.split("".join(escaped))
+
+
 def _split_command_line(text: str) -> list[str]:
     """Split a command line into arguments. Raises ValueError if it contains syntax that only a shell interprets."""
     units = [(unit, quote) for unit, quote in _scan(text) if unit != "\\\n"]
@@ -114,7 +120,7 @@ def _split_command_line(text: str) -> list[str]:
     # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
     unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
     expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
-    words = shlex.split("".join(unit for unit, _ in units))
+    words = _split_units(units)
     runs_shell = any(PurePosixPath(word).name in ("sh", "bash", "dash", "zsh") for word in words)
     syntax = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted) or re.search(
         r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded
@@ -138,14 +144,14 @@ def _shell_syntax_error(syntax: str, alternative: str) -> ShellSyntaxError:
 
 def _bash_argv(script: str) -> list[str]:
     """Return the command that runs a script. Placeholders become arguments, so the shell never parses their values."""
-    if re.search(r"<<-?\s*['\"\\]", script) and re.search(r"(?<![${])\{\w[^{}\s]*\}", script.partition("<<")[2]):
+    if re.search(r"<<-?\s*['\"\\]", script) and re.search(r"(?<![${])\{\w(?: ?[^{}\s])*\}", script.partition("<<")[2]):
         raise ValueError("placeholders cannot follow a quoted here-document; move the text to a file")
     variables: dict[str, str] = {}
     repeated: set[str] = set()
     parts = []
     for word in _shell_words(script.strip()):
         if any(unit.startswith("{each:") and quote != "#" for unit, quote in word):
-            repeated.update(shlex.split("".join(unit for unit, _ in word)))
+            repeated.update(_split_units(word))
             parts.append('"$@"')
             continue
         for unit, quote in word:

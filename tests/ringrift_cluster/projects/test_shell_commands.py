@@ -153,3 +153,11 @@ def test_a_build_command_that_only_changes_the_directory_is_refused() -> None:
 )
 def test_the_directory_of_a_new_environment_is_found(run: str, environment: str) -> None:
     assert built_interpreter_path(BuildCommands(run)) == f"{environment}/bin/python"
+
+
+@pytest.mark.parametrize("shell", [False, True])
+@pytest.mark.parametrize("argument", ["x={Skill Level}", "'x={Skill Level}'", '"x={Skill Level}"'])
+def test_a_placeholder_may_contain_spaces(tmp_path: Path, argument: str, shell: bool) -> None:
+    template = Template(argv=tuple(stage_argv(f"printf '[%s]' {argument} y", shell=shell)))
+    command = Trial(tmp_path, template, {"Skill Level": AWKWARD}, {}).rendered
+    assert subprocess.check_output(command.argv, text=True) == f"[x={AWKWARD}][y]"
