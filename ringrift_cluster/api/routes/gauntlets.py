@@ -36,6 +36,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
+from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
@@ -59,6 +60,8 @@ def sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
 
 
 CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
+#: With the exact log-likelihood ratio and the default bounds, even winning every game decides only after 34 games.
+EXACT_CAP_GAMES = {**CAP_GAMES, Thoroughness.QUICK: 40}
 
 
 def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
@@ -77,7 +80,8 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
     opponent = roster.find(body.opponent) if body.opponent else f"{champion}@{gate.harness}" if champion else ""
     if not opponent:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
-    max_games = body.cap_games or CAP_GAMES[body.mode]
+    mode_games = EXACT_CAP_GAMES if state.cluster.feature_level >= EXACT_LLR_LEVEL else CAP_GAMES
+    max_games = body.cap_games or mode_games[body.mode]
     if state.cluster.feature_level < 2:
         # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
         max_games = max(max_games, gate.floor_games)
@@ -89,10 +93,11 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
 async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     """Start a gating match for a candidate model.
 
-    Mode `quick` plays 20 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
+    Mode `quick` plays 40 games (20 below feature level 4), `standard` 50, and `thorough` 100, plus the remaining games
+    of the last opening.
 
-    The match is `inconclusive` if its SPRT has not reached a bound by then. That is the usual result of mode `quick`,
-    which serves to estimate the Elo difference.
+    The match is `inconclusive` if its SPRT has not reached a bound by then. Mode `quick` decides only large
+    differences.
 
     A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
     nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at

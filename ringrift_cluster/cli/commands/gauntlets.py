@@ -29,7 +29,7 @@ def start(
     config: Config,
     mode: Annotated[
         Thoroughness,
-        Option(help="Match length: 20, 50 or 100 games. 20 games give a rough Elo estimate, but rarely a decision."),
+        Option(help="Match length: 40, 50 or 100 games. Short matches decide only large differences."),
     ] = Thoroughness.STANDARD,
     model: Annotated[
         str | None, Option(help="The candidate model, such as g12. Default: the newest candidate.", names="model")
