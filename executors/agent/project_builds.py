@@ -60,7 +60,7 @@ class ReadyMarker(Struct, frozen=True):
 class ProjectBuildCache:
     """Builds and caches code versions. Use it only from the agent's event loop.
 
-    `versions_in_use` returns the versions that unfinished jobs use.
+    `in_use` returns the digests, or digest prefixes, of the versions that unfinished jobs use.
     """
 
     def __init__(
@@ -212,7 +212,7 @@ class ProjectBuildCache:
         to_delete, in_use, cutoff_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
         for path in [*self._root.iterdir()] if self._root.exists() else []:
             build = self._ready.get(path.name)
-            if path.name in self._build_tasks or (build is not None and build.digest in in_use):
+            if path.name in self._build_tasks or (build is not None and build.digest.startswith(tuple(in_use))):
                 continue
             with contextlib.suppress(OSError):
                 if (path / "ready" if build else path).stat().st_mtime <= cutoff_s:

@@ -1,16 +1,19 @@
-"""Players that run a model with a specific code version, named ``SHA256@version:1a2b3c4d5e6f``.
+"""Players that refer to a code version by a prefix of its archive's digest. This module does not import numpy.
 
-The suffix is a prefix of the code archive's digest. Matches between such players use the `[play]` command of each
-version. This module can be imported without numpy.
+SHA256@version:1a2b3c4d5e6f   a model that is run by the `[play]` command of the version
+build:1a2b3c4d5e6f            the version itself, whose built directory the evaluation command receives
 """
 
 from __future__ import annotations
 
+from executors.engines.player_options import without_options
 from statemachine.models.registry import participant_model_digest
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 ENGINE = "version:"
+#: The prefix of a player that is a code version, in the cluster state and as users write it.
+BUILD, GIT = "build:", "git:"
 #: Number of hex digits of the version's digest in a player name.
 DIGEST_PREFIX_LENGTH = 12
 #: The job template for matches between code versions.
@@ -28,6 +31,16 @@ def version_prefix(participant: str) -> str:
     """Return the digest prefix of a participant's code version, or "" if it does not specify a version."""
     engine = participant.partition("@")[2] if participant_model_digest(participant) else ""
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""
+
+
+def build_player_name(version: str) -> str:
+    """Return the name of the player that is the code version with the given digest."""
+    return f"{BUILD}{version[:DIGEST_PREFIX_LENGTH]}"
+
+
+def build_prefix(participant: str) -> str:
+    """Return the digest prefix of a participant that is a code version, or "" for any other participant."""
+    return without_options(participant).removeprefix(BUILD) if participant.startswith(BUILD) else ""
 
 
 def version_match_template() -> Template:

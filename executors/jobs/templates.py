@@ -35,6 +35,11 @@ BUILT_IN = (
 LAUNCHER = ("nodes", "rank", "gpu_count", "nproc", "master_addr", "master_port")
 #: The rendezvous ports of single-node jobs. They lie below the range from which Linux assigns outgoing ports.
 SINGLE_NODE_PORTS = range(20_000, 30_000)
+FIRST_OPENING, MACHINE_SPEED = "first_opening", "machine_speed"
+#: The built directories of the two players' code versions. Without a code version, they are the job's `{tree}`.
+PLAYER_TREES = ("tree_a", "tree_b")
+#: The values of evaluation placeholders that neither the work item nor the template sets.
+FALLBACKS = {"options_a": "{}", "options_b": "{}", FIRST_OPENING: "0"}
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -128,11 +133,12 @@ def listed_inputs(inputs: Collection[str], prefix: str) -> list[str]:
 def missing_placeholders(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
     unavailable = {
-        *(() if template.tree or template.project else ("tree",)),
+        *(() if template.tree or template.project else ("tree", *PLAYER_TREES)),
         *(() if template.private else ("home", "tmp")),
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
-    available = {*BUILT_IN, *LAUNCHER} - unavailable | {*work.params, *inputs, *template.defaults}
+    available = {*BUILT_IN, *LAUNCHER, *PLAYER_TREES, *FALLBACKS, MACHINE_SPEED} - unavailable
+    available |= {*work.params, *inputs, *template.defaults}
     available |= {"state"} if template.state else set()
     if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
         return []
@@ -274,8 +280,10 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
         "python": template.defaults.get("python", paths.python),
         "adapters": str(ADAPTERS),
     }
+    fallbacks = dict(FALLBACKS)
     if template.tree:
         built_in["tree"] = str(paths.job_dir / "tree")
+        fallbacks |= dict.fromkeys(PLAYER_TREES, built_in["tree"])
     if template.state:
         built_in["state"] = str(paths.job_dir / STATE_DIR)
     if template.private:
@@ -296,7 +304,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
             return str(paths.inputs[name])
         if name in LAUNCHER and name not in template.defaults:
             return str(launcher_values(job, paths.job_dir)[name])
-        return built_in.get(name, template.defaults.get(name))
+        return built_in.get(name, template.defaults.get(name, fallbacks.get(name)))
 
     available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN, *LAUNCHER)
 

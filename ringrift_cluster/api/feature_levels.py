@@ -30,7 +30,7 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or A/B test"),
     **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
-    StartPlan2: "a one-sided SPRT",
+    StartPlan2: "a one-sided SPRT or a player with options",
     StartSearch2: "a search with confirmations, or with spaces or more than 32 characters in a parameter name",
     StartPopulation: "population-based training",
     VoidNodeMatches: "voiding all matches of a node",

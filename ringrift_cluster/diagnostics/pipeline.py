@@ -24,6 +24,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
     """Return the reason why a pipeline stage has no queued work items."""
     if state.cluster.paused:
         return f"the cluster is paused: {state.cluster.pause_reason or 'by an operator'}"
+    if config.evaluation_only:
+        return "waiting for a test; start one with `ringrift-node abtest start`"
     if not config.enabled:
         branch, game = state.branches.get(key), state.index.root_config(key)
         return (settings_conflict(state, branch) if branch is not None else "") or f"config/{game} is not enabled"

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from ringrift_cluster.diagnostics.sprt_limits import limited_tests
 from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import node_cache_for
@@ -309,15 +310,16 @@ class SchedulingExplainer:
             )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._waiting_queue_heads())
+        test_limits = list(limited_tests(state))
         if not waiting:
             text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
-            idle_reasons = [
+            idle_reasons = test_limits + [
                 Obstacle("no_work", f"{key}: {explain_idle_stage(state, key, one, 'selfplay')}") for key, one in configs
             ]
             text += "" if idle_reasons else "; run `ringrift-node pipeline` to see the next step of each config"
             return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
-        obstacles = []
+        obstacles = test_limits
         for item in waiting:
             obstacle = self._item_obstacle(item)
             if obstacle is None and state.resource_needs(item.spec).nodes > 1:

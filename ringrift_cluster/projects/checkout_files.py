@@ -54,12 +54,12 @@ def find(root: Path) -> CheckoutFiles:
     listed = list(_list_git_files(root)) if in_git else []
     notices = []
     if uses_git := bool(listed):
-        commit = _run_git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
+        commit = run_git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
         tracked = set(_list_git_files(root, untracked=False))
         empty = tuple(path for path in listed if path.endswith("/"))
         # Untracked files count only if they are packed, which is determined below.
-        status = _run_git(root, "status", "--porcelain", "--untracked-files=no", "--ignore-submodules=untracked", ".")
-        hidden = tree_commit.hidden_changes(lambda *arguments: _run_git(root, *arguments), root)
+        status = run_git(root, "status", "--porcelain", "--untracked-files=no", "--ignore-submodules=untracked", ".")
+        hidden = tree_commit.hidden_changes(lambda *arguments: run_git(root, *arguments), root)
         clean = not (status or hidden or empty)
         if missing := [path for path in hidden if not os.path.lexists(root / path)]:
             notices.append(
@@ -101,7 +101,7 @@ def _is_lfs_pointer(file: Path) -> bool:
 def resolve_commit(folder: Path, name: str) -> str:
     """Resolve a branch, tag or other Git revision to a commit hash. Return an empty string if it does not exist."""
     try:
-        return _run_git(
+        return run_git(
             folder, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", may_fail=True
         )
     except BadProject:
@@ -115,7 +115,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
         if untracked
         else []
     )
-    if unmerged := _run_git(root, "ls-files", "-z", "--unmerged"):
+    if unmerged := run_git(root, "ls-files", "-z", "--unmerged"):
         conflicts = sorted({entry.partition("\t")[2] for entry in unmerged.split("\0") if entry})
         raise BadProject(
             f"{root} has unresolved merge conflicts in {packing_rules.abbreviate_list(conflicts)}; "
@@ -126,7 +126,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
     def is_behind_link(directory: Path) -> bool:
         return directory != root and (directory.is_symlink() or is_behind_link(directory.parent))
 
-    output = _run_git(root, "ls-files", "-z", "--cached", *untracked_options)
+    output = run_git(root, "ls-files", "-z", "--cached", *untracked_options)
     for path in filter(None, output.split("\0")):
         full_path = root / path
         if full_path != root and is_behind_link(full_path.parent):
@@ -139,7 +139,7 @@ def _list_git_files(root: Path, *, untracked: bool = True) -> Iterator[str]:
             yield f"{path.rstrip('/')}/"
 
 
-def _run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
+def run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     """Run a Git command and return its output. Raises BadProject."""
     env = {name: value for name, value in os.environ.items() if name not in _GIT_HOOK_VARIABLES}
     try:
@@ -149,7 +149,7 @@ def _run_git(root: Path, *arguments: str, may_fail: bool = False) -> str:
     except OSError as error:
         raise BadProject(f"{root} is in a git repository, but git cannot be run: {error}") from error
     if result.returncode and not may_fail:
-        raise BadProject(f"git failed to list the files in {root}: {os.fsdecode(result.stderr).strip()}")
+        raise BadProject(f"`git {arguments[0]}` failed in {root}: {os.fsdecode(result.stderr).strip()}")
     return os.fsdecode(result.stdout).removesuffix("\n")
 
 

@@ -39,7 +39,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import NAME, Needs
 
 FILE = "ringrift.toml"
-#: The required stages. Tables with other names are preprocessing stages.
+#: The required stages, unless a project has only [evaluation]. Tables with other names are preprocessing stages.
 STAGES = ("initial", "selfplay", "training", "evaluation")
 #: The optional stages: `show` prints a game, and `play` lets a user play against a model.
 SHOW, PLAY = "show", "play"
@@ -49,7 +49,18 @@ STAGE_PLACEHOLDERS: dict[str, tuple[str, ...]] = {
     "initial": (),
     "selfplay": ("games", "model", "weights"),
     "training": ("init", "games_seen", "steps", "learning_rate"),
-    "evaluation": ("a", "b", "games", "groups", "participant_a", "participant_b", "engine"),
+    "evaluation": (
+        "a",
+        "b",
+        "games",
+        "groups",
+        "participant_a",
+        "participant_b",
+        "engine",
+        templates.MACHINE_SPEED,
+        *templates.PLAYER_TREES,
+        *templates.FALLBACKS,
+    ),
     SHOW: ("games", "number"),
     PLAY: ("model",),
 }
@@ -112,6 +123,11 @@ class Project(Struct, frozen=True):
     #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
     travels: str = ""
 
+    @property
+    def evaluation_only(self) -> bool:
+        """Whether the project has no training pipeline, and only plays tests and tournaments."""
+        return self.stages[0].name == "evaluation"
+
 
 def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
     """Load a project from its `ringrift.toml`, or from the built-in one for a RingRift checkout. Raises BadProject."""
@@ -169,15 +185,19 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
             f"{file} has an unknown top-level field {unknown_field!r}"
             f"{known_names_hint(unknown_field, top_level_fields)}"
         )
-    if missing := next((name for name in STAGES if name not in programs), ""):
+    evaluation_only = programs.keys() == {"evaluation"}
+    if not evaluation_only and (missing := next((name for name in STAGES if name not in programs), "")):
         close_names = find_similar_names(missing, programs.keys() - {*STAGES}, most=1)
         suggestion = "".join(f" ([{name}] may be a misspelling of it)" for name in close_names)
         needed = ", ".join(f"[{name}]" for name in STAGES)
-        raise BadProject(f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}")
+        raise BadProject(
+            f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}, or [evaluation] alone"
+        )
     try:
         later = stage_layout.stages_after_training(programs, (*STAGES, SHOW, PLAY))
         steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY, *later)]
-        names = [*STAGES[:2], *steps, "training", *later, "evaluation", *(n for n in (SHOW, PLAY) if n in programs)]
+        names = [*STAGES[:2], *steps, "training", *later, "evaluation", SHOW, PLAY]
+        names = [name for name in names if name in programs]
         programs = {name: stage_layout.expand_table(name, programs[name], later) for name in names}
         project_file = convert_table(tables, ProjectFile, "")
         shell_commands.build_commands(project_file.build)
@@ -194,7 +214,20 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     if python or built_python:
         stages = [_activated(stage) if "run" in programs[stage.name] else stage for stage in stages]
     loop_settings = project_file.loop if gpus else project_file.loop | project_file.loop_on_cpu
+    if evaluation_only and (unused := sorted(loop_settings.keys() & {"selfplay", "training"})):
+        raise BadProject(f"{file} sets [loop.{unused[0]}], but has no [{unused[0]}] section; remove it")
     return Project(checkout, gpus, project_file.configs, tuple(stages), loop_settings, project_file.build)
+
+
+def read_build(checkout: Path) -> BuildCommands:
+    """Return the [build] table of a checkout's `ringrift.toml`, whatever its stages are. Raises BadProject."""
+    try:
+        build = convert_table(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
+        shell_commands.build_commands(build)
+        shell_commands.built_interpreter_path(build)
+    except ValueError as error:
+        raise BadProject(f"{FILE}: {error}") from error
+    return build
 
 
 def _activated(stage: ProjectStage) -> ProjectStage:
@@ -238,7 +271,11 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         }
         for stage in project.stages
     }
-    names = [stage.name for stage in project.stages]
+    if project.evaluation_only:
+        stages = dict.fromkeys(
+            STAGES, stages["evaluation"]
+        )  # The setting requires the other stages, but never runs them.
+    names = [*stages]
     preprocessing = names[names.index("selfplay") + 1 : names.index("training")]
     later = names[names.index("training") + 1 : names.index("evaluation")]
     players = key.rpartition("_")[2].removesuffix("p")
@@ -251,6 +288,9 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         "steps": [{"name": name, "stage": stages[name]} for name in preprocessing],
         "after_training": [{"name": name, "stage": stages[name]} for name in later],
     }
+    if project.evaluation_only:
+        value |= {"enabled": False, "evaluation_only": True}
+        value["gate"] |= {"baselines": (), "baseline_games": 0, "harness": "evaluation"}
     value |= {name: stages[name] for name in (SHOW, PLAY) if name in stages}
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
     try:

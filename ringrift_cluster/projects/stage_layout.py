@@ -80,7 +80,7 @@ def chain_placeholders(name: str, programs: Mapping[str, Template]) -> tuple[str
     """
     names = [*programs]
     own = {"state"} if programs[name].state else set()
-    if not names.index("selfplay") < names.index(name) < names.index("evaluation"):
+    if "selfplay" not in names or not names.index("selfplay") < names.index(name) < names.index("evaluation"):
         return "", own
     if names.index(name) <= names.index("training"):
         own |= {*stage_inputs.TOTALS}
@@ -93,6 +93,12 @@ def chain_placeholders(name: str, programs: Mapping[str, Template]) -> tuple[str
 def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -> str:
     """Name the first feature of a project without which it cannot run, and that needs feature level 4, or return ""."""
     names = [*programs]
+    if names == ["evaluation"]:
+        return "a project with only [evaluation]"
+    evaluation = programs["evaluation"]
+    new_names = {templates.MACHINE_SPEED, *templates.PLAYER_TREES, *templates.FALLBACKS} - {*evaluation.defaults}
+    if used_names := new_names & templates.used_parameter_names(evaluation):
+        return f"{{{min(used_names)}}} in [evaluation]"
     for name, program in programs.items():
         if names.index("training") < names.index(name) < names.index("evaluation"):
             return f"`after` in [{name}]"

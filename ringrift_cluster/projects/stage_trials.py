@@ -107,6 +107,8 @@ def try_stages(
             model = Path(main_output("initial", outputs["initial"]))
             return _try_play_stage(stage, program, model, key, place, run=run)
         params, inputs = trial_params(stage, selfplay_counts), stage_input_files(stage, project, outputs)
+        if project.evaluation_only:
+            params = {"a": "current", "b": "current", **params}  # There is no model to play.
         record = passed.record_name(stage, params, inputs) if passed and run else ""
         if passed and record and (earlier := _earlier_result(passed.read(record))):
             return earlier
@@ -169,7 +171,7 @@ def try_stages(
                 break
             if stage.name == "initial" and (cores or usable_cores()) > 1:
                 evaluation_future = pool.submit(seen, evaluation)
-        if "initial" in outputs and not interrupted():
+        if ("initial" in outputs or project.evaluation_only) and not interrupted():
             yield evaluation_future.result() if evaluation_future else seen(evaluation)
 
 

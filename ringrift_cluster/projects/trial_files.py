@@ -41,7 +41,7 @@ def reported_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[
 def training_chain(project: Project) -> Sequence[ProjectStage]:
     """Return the stages from the first that reads the games to the one that produces the model."""
     names = [stage.name for stage in project.stages]
-    return project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
+    return () if project.evaluation_only else project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
 
 
 def paths_of(files: Sequence[StageFile], kind: str) -> list[Path]:
@@ -56,7 +56,7 @@ def main_output(stage: str, files: Sequence[StageFile]) -> str:
 
 def stage_input_files(stage: ProjectStage, project: Project, outputs: Outputs) -> dict[str, Path]:
     """Return a stage's input files under the names that the pipeline gives them."""
-    if stage.name == "initial":
+    if stage.name == "initial" or project.evaluation_only:
         return {}
     model = Path(main_output("initial", outputs["initial"]))
     if stage.name in ("selfplay", "evaluation"):

@@ -9,7 +9,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from ringrift_cluster.protocol.base import Scalar, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
-from statemachine.types import GauntletId, Short
+from statemachine.types import GauntletId, Short, Text
 
 #: The smallest Elo difference that a two-sided test detects by default.
 DEFAULT_ELO = 35
@@ -19,15 +19,16 @@ class NewAbTest(NewPlan, frozen=True, kw_only=True):
     """A request to start an A/B test.
 
     `model_a` and `model_b` are player names as in a tournament, such as `g12` and `champion`, or `g12@gumbel-mcts:16`
-    and `g12@gumbel-mcts:64`.
+    and `g12@gumbel-mcts:64`. `git:COMMIT` is a code version that has been uploaded, and options follow a comma, as in
+    `current,Hash=64`.
 
     The test stops as soon as it shows that one player is stronger, or that the difference is less than `elo`. If
     `fixed` is true, all games are played. If `sprt` is set, a one-sided SPRT decides between its two hypotheses.
     """
 
     test_id: GauntletId | None = None
-    model_a: Short
-    model_b: Short
+    model_a: Text
+    model_b: Text
     #: The maximum number of games, or the exact number if `fixed` is true. Default: 1,000, or 1,000,000 with `sprt`.
     target_games: Annotated[int, Meta(ge=2, le=10**6)] | UnsetType = UNSET
     fixed: bool = False
@@ -79,6 +80,9 @@ class AbTest(Struct, frozen=True):
     running_jobs: int = 0
     started_at_ms: int = 0
     finished_at_ms: int = 0
+    #: The totals of the other counts that the evaluation program reported, such as crashes, over the work items that
+    #: are still retained. Only the status of a single test has them.
+    counts: dict[str, int] = {}
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):

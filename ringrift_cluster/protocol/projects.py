@@ -42,12 +42,14 @@ class ProjectList(Struct, frozen=True):
 
 
 class NewVersion(Requested, frozen=True, kw_only=True):
-    """Registers a code version that was uploaded as an artifact of kind `project`. New jobs use it immediately."""
+    """Registers a code version that was uploaded as an artifact of kind `project`."""
 
     project: Annotated[str, Meta(min_length=1, max_length=32)]
     version: ProjectVersion
     #: The project directory. It is recorded with the first version.
     checkout: Text = ""
+    #: Whether new jobs use the version. If false, it is only available as a player in tests and tournaments.
+    select: bool = True
 
 
 class Selection(Requested, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
-from statemachine.types import GauntletId, Id, Short
+from statemachine.types import GauntletId, Id, Text
 
 TournamentName = Annotated[
     str, Meta(max_length=80, description="The ID of the tournament. Default: the newest tournament.")
@@ -23,7 +23,7 @@ class NewTournament(NewPlan, frozen=True, kw_only=True):
     """
 
     tournament_id: GauntletId | None = None
-    players: Annotated[str, Meta(max_length=40_000)] | Annotated[tuple[Short, ...], Meta(max_length=256)]
+    players: Annotated[str, Meta(max_length=40_000)] | Annotated[tuple[Text, ...], Meta(max_length=256)]
     #: One of: round-robin, single-elimination, double-elimination, swiss.
     format: Annotated[str, Meta(max_length=32)] = "round-robin"
     #: Number of games per match. Games are played in pairs, with the seats swapped.

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Priority, Short, Text, Value
+from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Short, Text, Value
 
 #: The largest magnitude of an SPRT bound in normalized Elo.
 MAX_NORMALIZED_ELO = 200
@@ -44,10 +44,12 @@ class StartPlan(Base, frozen=True, tag="plan.start"):
 
 
 class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
-    """Version 2 of StartPlan: a sequential test can be one-sided."""
+    """Version 2 of StartPlan: a sequential test can be one-sided, and players can have options."""
 
     #: The hypotheses of a one-sided test, which replace `elo`.
     sprt: OneSidedSprt | None = None
+    #: The options of each player that has any. They are passed to the evaluation program.
+    options: Annotated[dict[Id, Params], Meta(max_length=256)] = {}
 
 
 class RecordMeeting(Base, frozen=True, tag="plan.match"):

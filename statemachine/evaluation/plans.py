@@ -43,8 +43,10 @@ MAX_FORFEITS = 512
 def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
     """Start a plan whose options are stored in the row beside the plain `StartPlan`."""
     spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
+    if unknown_players := cmd.options.keys() - set(cmd.players):
+        raise Refused(Code.INVALID, f"{min(unknown_players)[:20]} has options but is not a player in plan {cmd.plan!r}")
     if cmd.sprt is None:
-        return start(txn, spec)
+        return start(txn, spec, options=cmd.options or UNSET)
     if cmd.format is not Format.SEQUENTIAL:
         raise Refused(Code.INVALID, f"SPRT bounds require a sequential test, but plan {cmd.plan!r} is {cmd.format}")
     if cmd.sprt.elo1_milli <= cmd.sprt.elo0_milli:
@@ -55,14 +57,19 @@ def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
             f"invalid SPRT bounds for plan {cmd.plan!r}: normalized Elo must be between -{MAX_NORMALIZED_ELO} and "
             f"{MAX_NORMALIZED_ELO}; use logistic Elo for larger differences",
         )
-    return start(txn, spec, cmd.sprt)
+    return start(txn, spec, cmd.sprt, cmd.options or UNSET)
 
 
-def start(txn: Txn, cmd: StartPlan, sprt: OneSidedSprt | UnsetType = UNSET) -> dict[str, object]:
+def start(
+    txn: Txn,
+    cmd: StartPlan,
+    sprt: OneSidedSprt | UnsetType = UNSET,
+    options: dict[str, dict[str, str]] | UnsetType = UNSET,
+) -> dict[str, object]:
     """Start a plan. Repeating the same command has no effect."""
     existing = txn.plans.get(cmd.plan)
     if existing is not None:
-        if (existing.spec, existing.sprt) == (cmd, sprt):
+        if (existing.spec, existing.sprt, existing.options) == (cmd, sprt, options):
             return {"plan": cmd.plan, "status": existing.status, "repeat": True}
         raise Refused(Code.CONFLICT, f"plan {cmd.plan!r} already exists with different parameters; choose another ID")
     if cmd.plan in txn.gauntlets.rows:
@@ -76,7 +83,8 @@ def start(txn: Txn, cmd: StartPlan, sprt: OneSidedSprt | UnsetType = UNSET) -> d
     for player in cmd.players:
         matches.check_participant(txn, cmd.config, player)
     exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.feature_level >= EXACT_LLR_LEVEL else UNSET
-    txn.plans.put(cmd.plan, Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt))
+    plan = Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt, options=options)
+    txn.plans.put(cmd.plan, plan)
     txn.emit("PlanStarted", cmd.plan, config=cmd.config, format=cmd.format, players=str(len(cmd.players)))
     return {"plan": cmd.plan, "status": PlanStatus.RUNNING}
 

@@ -43,3 +43,5 @@ class Plan(Struct, frozen=True, gc=False):
     exact_llr: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
     #: The hypotheses of a one-sided sequential test. Unset for all other plans.
     sprt: Annotated[OneSidedSprt | UnsetType, SinceLevel(4)] = UNSET
+    #: The options of each player that has any. Unset if no player has options.
+    options: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(4)] = UNSET

@@ -153,6 +153,8 @@ def describe_field_conflict(value: Struct) -> str:
     ):
         return "fill_budget requires a spending limit; set day_budget_cents or month_budget_cents"
     if isinstance(value, GameConfig):
+        if value.evaluation_only and value.enabled:
+            return "a config with evaluation_only has no training pipeline to enable; keep enabled=false"
         if 0 < value.selfplay.ahead_games < value.training.games_between:
             return "selfplay.ahead_games must not be below training.games_between, or training would never start"
         names = [step.name for step in (*value.steps, *value.after_training)]

@@ -120,7 +120,7 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     training: Training
     #: How a candidate model is tested against the champion.
     gate: Gate
-    #: If false, no work is queued for the config.
+    #: If false, the training pipeline queues no work for the config. Tests and tournaments still run.
     enabled: bool = True
     #: Number of players per game. A group has 2 games for two players, and 2n games for n > 2 players.
     players: Annotated[int, Meta(ge=2, le=8)] = 2
@@ -140,10 +140,15 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     #: Stages that follow training, in order. Each reads the outputs of the previous stage, and the last one produces
     #: the model.
     after_training: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(4)] = ()
+    #: If true, the config only plays tests and tournaments. `initial`, `selfplay` and `training` are unused, and
+    #: `enabled` must be false.
+    evaluation_only: Annotated[bool, SinceLevel(4)] = False
 
     @property
     def stages(self) -> dict[str, Stage]:
         """The pipeline stages, keyed by the work type of their items."""
+        if self.evaluation_only:
+            return {"evaluation": self.gate.stage}
         return {
             "initial": self.initial,
             "selfplay": self.selfplay.stage,

@@ -44,6 +44,13 @@ def add_and_select_version(project: ProjectVersions, version: ProjectVersion, us
     return replace(project.with_selected_version(version.digest), versions=retained)
 
 
+def add_unselected_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
+    """Return the project with `version` added for a test. The selected, previous and newest versions do not change."""
+    newest = project.versions[-1]
+    versions = add_and_select_version(project, version, {*used, project.before, newest.digest}).versions
+    return replace(project, versions=tuple(sorted(versions, key=lambda entry: entry.digest == newest.digest)))
+
+
 def versions_in_use(state: State) -> set[str]:
     """Return the versions of live jobs and of running or recently finished branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)

@@ -414,6 +414,8 @@ def _plans(state: State, rng: random.Random) -> Iterator[Command]:
     if state.cluster.feature_level >= 4:
         sprt = OneSidedSprt(-1_750, rng.choice((-2_000, 250)), normalized=True)
         yield StartPlan2(f"sprt-{name}", CONFIGS[0], Format.SEQUENTIAL, ("heuristic", "random"), 100, sprt=sprt)
+        options = {rng.choice(("random", "nobody")): {"Skill Level": "3"}}
+        yield StartPlan2(f"options-{name}", CONFIGS[0], Format.FIXED, ("heuristic", "random"), 100, options=options)
     a, b = rng.sample(("heuristic", "random", "mcts:8"), 2)
     yield RecordMeeting(f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", pairs(a, b, rng.randint(1, 2)))
     if rng.random() < 0.3:

@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from executors.jobs import output_patterns, templates
+from executors.jobs import machine_speed, output_patterns, templates
 from executors.jobs.job_dir import BadInputName, JobDir, ProgramContext
 from executors.jobs.secrets_file import read as read_secrets
 from executors.jobs.templates import TemplateError
@@ -63,6 +63,8 @@ class Trial:
             raise TrialError("; ".join(problems))
         if engine_error := engine_modes.unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)
+        if machine_speed.needs_measurement(template):
+            template = machine_speed.with_speed(template, machine_speed.measure_locally())
         self._process: ProcessIdentity | None = None
         self._inherited = dict(os.environ if inherited is None else inherited)
         self._template = template

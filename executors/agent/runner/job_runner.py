@@ -30,7 +30,7 @@ from executors.agent.runner.steps.gang import apply_member_outcome, discard_loca
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.losses import record_losses
 from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
-from executors.agent.runner.steps.players import prepare_players
+from executors.agent.runner.steps.players import prepare_player_builds, prepare_players
 from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
 from executors.agent.runner.steps.project import prepare_project
@@ -42,6 +42,7 @@ from executors.agent.runner.steps.results import (
     set_job_outcome,
     upload_ephemeral_outputs,
 )
+from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.state_db import JobRecord
 from executors.backoff import Backoff
@@ -74,7 +75,9 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     prepare_project,
     prepare_players,
     discard_local_checkpoint,
+    prepare_player_builds,
     restore_checkpoint,
+    measure_machine_speed,
     wait_at_barrier,
     confirm_restart,
     create_job_dir,

@@ -15,6 +15,7 @@ from executors.agent.context import AgentContext
 from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.reconcile import OVERDUE_S, ActionKind, JobAction, JobStartLimiter, LocalJobPhase
 from executors.agent.runner.job_runner import JobRunner
+from executors.engines.version_players import build_prefix
 from executors.results.outcome import Failure
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReleaseJob
@@ -142,9 +143,12 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         ]
 
     def versions(self) -> set[str]:
-        """Return the code versions that unfinished jobs use."""
-        open_jobs = (runner for runner in self.values() if runner.phase is not LocalJobPhase.REPORTED)
-        return {runner.job.version for runner in open_jobs if runner.job.version}
+        """Return the code versions that unfinished jobs use. The versions of players are digest prefixes."""
+        open_jobs = [runner for runner in self.values() if runner.phase is not LocalJobPhase.REPORTED]
+        players = (
+            runner.assignment.work.spec.params.get(f"participant_{side}", "") for runner in open_jobs for side in "ab"
+        )
+        return {*(runner.job.version or "" for runner in open_jobs), *map(build_prefix, players)} - {""}
 
     def stop_all(self, reason: str) -> None:
         for runner in list(self.values()):

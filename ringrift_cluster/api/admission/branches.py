@@ -78,6 +78,8 @@ def _parent_config(state: State, parent: str) -> GameConfig:
         )
     if config is None:
         raise unknown_config_error(parent, [key for key in state.configs() if key not in state.branches])
+    if config.evaluation_only:
+        raise Problem(Code.INVALID, f"{parent} has no training pipeline to branch; compare players with `abtest start`")
     return config
 
 

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from msgspec import Struct, structs
 
+from executors.engines.version_players import build_prefix
 from executors.text.suggestions import find_similar_names, similar_ids_hint
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
@@ -66,10 +67,12 @@ async def start_plan(
         if duplicates := [player for player, count in Counter(players).items() if count > 1]:
             name = roster.short_names(duplicates)[duplicates[0]]
             text = "to enter a model twice, give it different search settings, such as g12@gumbel-mcts:64"
+            if build_prefix(duplicates[0]):
+                text = "both players have the same files and options; commit your changes, or give one an option"
             raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
         participants, note = tuple(players), body.description
         spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
-        return spec if sprt is None else StartPlan2(**structs.asdict(spec), sprt=sprt)
+        return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options) if sprt or roster.options else spec
 
     command = await read_state(call, complete)
     return command, await commit_command(call, command)

@@ -3,7 +3,8 @@
 The name of an experiment branch refers to its champion, and `slow/g12` to generation 12 of the branch `slow`. A suffix
 after `@` selects the engine, as in `g12@gumbel-mcts:64` or `g12@version:1a2b3c4`. Without a suffix, a model uses the
 engine of the config's gating matches, or the current code version if its opponent specifies a code version. The cluster
-state stores only full names: a sha256 with its engine, or a baseline.
+state stores only full names: a sha256 with its engine, a code version (`git:1a2b3c4` or `current`), or a baseline. In
+tests and tournaments, options may follow any player, as in `current,Hash=64`.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from collections.abc import Iterable
 from functools import cached_property
 from itertools import islice
 
-from executors.engines import version_players
+from executors.engines import player_options, version_players
 from executors.engines.names import BASELINES, parse_engine
-from executors.engines.version_players import version_prefix
+from executors.engines.version_players import BUILD, GIT, version_prefix
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.api.admission import versions
+from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.reads import unknown_config_error
 from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
@@ -36,6 +37,8 @@ from statemachine.work.project_versions import version_for_new_job
 #: Minimum length of a sha256 prefix that identifies a model.
 MIN_DIGITS = 6
 CHAMPION = "champion"
+#: The player that is the selected code version.
+CURRENT = "current"
 MODEL_NAME_HINT = (
     f"Specify a model as champion, a generation such as g12, or at least {MIN_DIGITS} leading digits of its sha256"
 )
@@ -52,6 +55,8 @@ class PlayerNameResolver:
         self._state = state
         self._key = key
         self._config = state.config(key)
+        #: The options of the players that have been resolved, by full name.
+        self.options: dict[str, dict[str, str]] = {}
         self._digests: list[str] = []
         #: Model digest by generation. Only initial models can share a generation, and the newest of them is used.
         self._generations: dict[int, str] = {}
@@ -66,8 +71,13 @@ class PlayerNameResolver:
         """
         players: list[str] = []
         for word in words:
-            if (span := _GENERATIONS.fullmatch(word.strip())) is None:
-                players.append(self._resolve_player_name(word))
+            try:
+                name, options = player_options.parse_player(word)
+            except ValueError as error:
+                raise Problem(Code.INVALID, f"player {word[:200]!r}: {error}") from None
+            if (span := _GENERATIONS.fullmatch(name)) is None:
+                player = self._resolve_build(name) or self._resolve_player_name(name)
+                players.append(self._add_options(player, options, word))
                 continue
             first, last = int(span[1]), int(span[2])
             stored_generations = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
@@ -76,8 +86,41 @@ class PlayerNameResolver:
             )
             if not generations:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no stored model in the generation range {word!r}")
-            players += [self._resolve_player_name(f"g{n}{span[3]}") for n in generations]
+            players += [
+                self._add_options(self._resolve_player_name(f"g{n}{span[3]}"), options, word) for n in generations
+            ]
         return self._assign_code_versions(players) if any(map(version_prefix, players)) else players
+
+    def _add_options(self, player: str, options: dict[str, str], word: str) -> str:
+        """Return the full name of a player with options. Raises Problem if the program would not receive them."""
+        if not options:
+            return player
+        player_inputs.require_received(self._state, self.config(), player_inputs.OPTIONS, word, "its options")
+        full_name = player_options.with_options(player, options)
+        self.options[full_name] = options
+        return full_name
+
+    def _resolve_build(self, name: str) -> str:
+        """Return the full name of a player that is a code version, or "" for any other player. Raises Problem."""
+        config = self.config()
+        template = self._state.template(config.gate.stage.template)
+        if template is None or not (name == CURRENT or name.startswith((GIT, BUILD))):
+            return ""
+        if not (template.project and player_inputs.is_received(self._state, config, player_inputs.VERSION)):
+            if not config.evaluation_only:
+                return ""  # A training project may implement baselines with such names.
+            if name == CURRENT:
+                return name
+            player_inputs.require_received(self._state, config, player_inputs.VERSION, name, "its code version")
+            raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
+        if name == CURRENT:
+            return version_players.build_player_name(str(version_for_new_job(self._state, template, self._key)))
+        try:
+            _, version = versions.resolve_code_version(self._state, name.partition(":")[2], template.project)
+        except Problem as problem:
+            advice = "to upload a branch, tag or commit, run the command in a checkout that has it"
+            raise Problem(problem.code, f"player {name!r}: {problem}; {advice}") from None
+        return version_players.build_player_name(version.digest)
 
     def _assign_code_versions(self, players: list[str]) -> list[str]:
         """Assign the current code version to each model that uses the default engine.
@@ -85,6 +128,10 @@ class PlayerNameResolver:
         Raises Problem if a player is a baseline or uses another engine.
         """
         names, default_engine = self.short_names(players), self.config().gate.harness
+        if self.options:
+            raise Problem(
+                Code.INVALID, "options cannot be combined with @version, because `[play]` never receives them"
+            )
         versioned_players = []
         for player in players:
             digest, engine = participant_model_digest(player), player.partition("@")[2]
@@ -124,11 +171,15 @@ class PlayerNameResolver:
         name, at, engine = word.strip().partition("@")
         digest = self.find_model(name) or self._find_related_model(name)
         if not digest:
-            known_baseline = name in BASELINES if built_in else bool(name) and is_valid_id(name)
+            is_valid_name = bool(name) and is_valid_id(name) and player_options.SEPARATOR not in name
+            known_baseline = name in BASELINES if built_in else is_valid_name
             if not known_baseline or _looks_like_a_model(name):
                 raise Problem(Code.NOT_FOUND, self._unknown_player_message(name, built_in=built_in))
             if at:
                 raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
+            if self.config().evaluation_only:
+                subject = f"its name (a branch is written {GIT}{name}, and the selected code version is {CURRENT})"
+                player_inputs.require_received(self._state, self.config(), player_inputs.NAME, word, subject)
             return name
         if digest not in self._state.artifacts:
             raise Problem(
@@ -136,6 +187,10 @@ class PlayerNameResolver:
             )
         if engine.startswith(version_players.ENGINE):
             return self._player_for_version(digest, engine.removeprefix(version_players.ENGINE))
+        if self.config().evaluation_only:
+            player_inputs.require_received(self._state, self.config(), player_inputs.NAME, word, "its model")
+        if engine not in ("", gate.harness):
+            player_inputs.require_received(self._state, self.config(), player_inputs.ENGINE, word, repr(at + engine))
         if engine and built_in:
             try:
                 parse_engine(engine)
@@ -251,28 +306,37 @@ class PlayerNameResolver:
                 generations[digest] = f"{branch}/g{self._state.models[digest].generation}"
         names: dict[str, str] = {}
         for player in players:
-            digest, engine = (
-                participant_model_digest(player),
-                self._engine_display_name(player.partition("@")[2], version_prefix(player)),
-            )
-            name = generations.get(digest, digest[:12]) or player
-            names[player] = name if engine in ("", default_engine) else f"{name}@{engine}"
+            base = player_options.without_options(player)
+            digest = participant_model_digest(base)
+            engine = self._engine_display_name(base.partition("@")[2], version_prefix(base))
+            commit = self._revision(version_players.build_prefix(base))
+            name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
+            name = name if engine in ("", default_engine) else f"{name}@{engine}"
+            names[player] = name + (self._describe_options(player) if base != player else "")
         name_counts = Counter(names.values())
         return {player: name if name_counts[name] == 1 else player for player, name in names.items()}
 
     def _engine_display_name(self, engine: str, version: str) -> str:
         """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
-        all_versions = (candidate for project in self._state.projects().values() for candidate in project.versions)
-        project_version = (
-            next((candidate for candidate in all_versions if candidate.digest.startswith(version)), None)
-            if version
-            else None
-        )
-        return (
-            f"{version_players.ENGINE}{project_version.revision(10)}"
-            if project_version is not None and project_version.commit
-            else engine
-        )
+        commit = self._revision(version)
+        return f"{version_players.ENGINE}{commit}" if commit else engine
+
+    def _revision(self, prefix: str) -> str:
+        """Return the abbreviated commit of the code version with a digest prefix, or "" if it has none."""
+        listed = (version for project in self._state.projects().values() for version in project.versions)
+        return next((version.revision(10) for version in listed if prefix and version.digest.startswith(prefix)), "")
+
+    @cached_property
+    def _stored_options(self) -> dict[str, dict[str, str]]:
+        plans = self._state.plans.values()
+        return {player: options for plan in plans if plan.options for player, options in plan.options.items()}
+
+    def _describe_options(self, player: str) -> str:
+        """Return a player's options as users write them, or their hash if no match plan stores them any more."""
+        options = self.options.get(player) or self._stored_options.get(player)
+        if options is None:
+            return player.removeprefix(player_options.without_options(player))
+        return "".join(f",{name}={value}" for name, value in sorted(options.items()))
 
 
 def resolve_model(state: State, word: str, config: str = "") -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 
 from fastapi import APIRouter
+from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
@@ -21,6 +23,7 @@ from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Q
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
+from ringrift_cluster.controllers.work_items import numbered_items
 from ringrift_cluster.protocol.abtests import (
     DEFAULT_ELO,
     AbTest,
@@ -41,6 +44,7 @@ from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.progress import TEST, read
 from statemachine.schema.matches import Match
 from statemachine.schema.plans import Plan, PlanStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.types import Format
 
@@ -145,7 +149,21 @@ async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
 
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
-    return _abtest_view(await read_plan(call, query.test_id, query, tests=True))
+
+    def read_test(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
+        plan = find_plan(state, query.test_id, tests=True)
+        return snapshot_plans(state, [plan])[0], _other_counts(state, plan.spec.plan)
+
+    plan_rows, counts = await read_state(call, read_test, query)
+    return replace(_abtest_view(plan_rows), counts=counts)
+
+
+def _other_counts(state: State, test: str) -> dict[str, int]:
+    """Sum the counts of a test's completed evaluations, except for those that describe the score."""
+    totals: Counter[str] = Counter()
+    for item in numbered_items(state, f"{test}/{TEST}", 0)[0]:
+        totals.update(item.counts if item.status is WorkStatus.COMPLETED else {})
+    return {name: totals[name] for name in sorted(totals.keys() - {"games", "groups", "wins", "draws", "losses"})}
 
 
 @router.get("/abtest/history", dependencies=[READ])

@@ -23,7 +23,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
-from statemachine.work.project_versions import add_and_select_version
+from statemachine.work.project_versions import add_and_select_version, add_unselected_version
 
 router = APIRouter(tags=["projects"], route_class=ApiRoute)
 
@@ -73,14 +73,17 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
 
 @router.post("/projects/add", dependencies=[ADMIN])
 async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
-    """Add a code version to a project and use it for new jobs.
+    """Add a code version to a project and, unless `select` is false, use it for new jobs.
 
     First upload the code archive as an artifact of kind `project`. Running jobs keep their current version.
     """
 
     def change(state: State) -> tuple[str, ProjectVersions]:
         old = state.project(body.project) or ProjectVersions((body.version,), body.version.digest, body.checkout)
-        return body.project, add_and_select_version(old, body.version, versions.required_versions(state))
+        if not body.select and body.version.digest not in state.artifacts:
+            raise Problem(Code.INVALID, f"version {body.version.digest[:12]} has not been uploaded; upload it first")
+        add_version = add_and_select_version if body.select else add_unselected_version
+        return body.project, add_version(old, body.version, versions.required_versions(state))
 
     return await _commit_versions(call, change, body.request_id)
 

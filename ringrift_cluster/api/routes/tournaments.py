@@ -7,6 +7,7 @@ import asyncio
 from fastapi import APIRouter
 from msgspec import structs
 
+from executors.engines.player_options import regroup_players
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
@@ -62,7 +63,8 @@ async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStart
     Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
     """
     plan_format = parse_tournament_format(body.format)
-    player_names = split_commas(body.players if isinstance(body.players, str) else ",".join(body.players))
+    player_list = body.players if isinstance(body.players, str) else ",".join(body.players)
+    player_names = regroup_players(split_commas(player_list))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
     command, outcome = await start_plan(

@@ -9,9 +9,10 @@ from msgspec import UNSET, UnsetType
 
 from executors.text import numbers
 from ringrift_cluster.cli.commands.downloads import get_test_games
+from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
-from ringrift_cluster.cli.render.format import shorten_digest
+from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.sprt import (
     format_elo,
@@ -25,12 +26,12 @@ from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.sprt import SprtBounds
 
-app = Group(help="Compare two models, or one model with two search settings.")
+app = Group(help="Compare two models, code versions or settings.")
 app.command("games")(get_test_games)
 
 PLAYER = (
-    "First player: champion, random, a generation such as g12, or a SHA-256 prefix."
-    " Append search settings as in g12@gumbel-mcts:64."
+    "First player: champion, random, a generation such as g12, a SHA-256 prefix, or a code version: git:REF or current."
+    " Append search settings as in g12@gumbel-mcts:64, and options as in current,Hash=64."
 )
 
 
@@ -69,15 +70,19 @@ def start(
     """Measure the Elo difference between two players."""
     if sprt is not None and (fixed or elo is not None):
         raise fail(f"--sprt cannot be combined with {'--fixed' if fixed else '--elo'}; remove one of them.", EXIT_USAGE)
+    bounds = _parse_sprt_option(sprt, round(1 - confidence, 3), normalized=normalized)
+    players = upload_git_players(call, config, (model_a, model_b))
+    if not description and players != [model_a, model_b]:
+        description = f"{model_a} against {model_b}"[:4096]  # The cluster knows only the commits, not the branches.
     request = NewAbTest(
         test_id=test_id,
         config=config,
-        model_a=model_a,
-        model_b=model_b,
+        model_a=players[0],
+        model_b=players[1],
         target_games=games or UNSET,
         fixed=fixed,
         elo=elo or DEFAULT_ELO,
-        sprt=_parse_sprt_option(sprt, round(1 - confidence, 3), normalized=normalized),
+        sprt=bounds,
         confidence_threshold=confidence,
         description=description,
     )
@@ -138,6 +143,8 @@ def _format_test_details(value: AbTest) -> Iterable[Printable]:
         elo = f"{format_elo(value.elo, value.elo_low, value.elo_high)} Elo"
         estimate = elo if is_measured(value.elo) else f"no finite Elo estimate at a score of {100 * value.score:.0f} %"
         yield f"{a} relative to {b}: {estimate}, {interval}"
+    if value.counts:
+        yield f"other counts: {format_key_values(value.counts)}"
 
 
 def _format_elo_difference(value: AbTest) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Annotated
 
+from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.brackets import draw_bracket
@@ -30,7 +31,8 @@ def start(
         list[str],
         Argument(
             help="Players, strongest first: champion, a generation such as g12, a digest prefix, or random. "
-            "A suffix such as @gumbel-mcts:64 selects the search settings.",
+            "A suffix such as @gumbel-mcts:64 selects the search settings. A code version is git:REF or current, "
+            "and options follow a comma, as in current,Hash=64.",
             names="model",
         ),
     ],
@@ -50,7 +52,7 @@ def start(
     request = NewTournament(
         tournament_id=tournament_id,
         config=config,
-        players=tuple(players),
+        players=tuple(upload_git_players(call, config, players)),
         format=form,
         games=games,
         rounds=rounds,

@@ -116,13 +116,18 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     return [*next_evaluations(state, pairing, names, active_items)]
 
 
+def gating_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
+    """Return how many games of a gating match may be queued or running."""
+    job_games = concurrency.full_job_games(config)
+    return max(
+        concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test)),
+        max(IN_FLIGHT, -(-test.spec.floor_games // job_games)) * job_games,
+    )
+
+
 def _next_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, pairing: Pairing) -> list[AddWork]:
     """Return the evaluations that bring a gating match up to its limit, and the missing successors."""
-    spec, job_games = test.spec, concurrency.full_job_games(config)
-    games_in_flight = max(
-        concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test)),
-        max(IN_FLIGHT, -(-spec.floor_games // job_games)) * job_games,
-    )
+    spec, games_in_flight = test.spec, gating_games_in_flight(config, test)
     groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, spec.cap_games))
     ready_items, successors = [], {}
     for item in active_evaluations(state, spec.gauntlet):

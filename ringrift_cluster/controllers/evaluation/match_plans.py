@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from executors.engines import version_players
+from executors.engines.player_options import encode_options
 from ringrift_cluster.controllers.evaluation import concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
@@ -83,17 +84,29 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     return commands
 
 
+def _games_in_flight(config: GameConfig, plan: Plan, results: Results, matches: int) -> int:
+    if (test := plan_sprt(plan)) is None:
+        return matches * plan.spec.games // JOBS_PER_SLOT
+    return max(
+        concurrency.sprt_games_in_flight(test, first_player_sample(PlanScoreboard(plan, results), TEST)),
+        concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config),
+    )
+
+
+def limited_games_in_flight(state: State, config: GameConfig, plan: Plan) -> int:
+    """Return a sequential test's limit of games in flight if that keeps it from queuing a job, and otherwise 0."""
+    if plan_sprt(plan) is None:
+        return 0
+    results = plan_results(state, plan.spec.plan)
+    jobs, _ = _next_jobs(state, config, plan, results, 1)
+    return _games_in_flight(config, plan, results, 1) if jobs <= 0 else 0
+
+
 def _next_jobs(state: State, config: GameConfig, plan: Plan, results: Results, matches: int) -> tuple[int, int]:
     """Return how many evaluations a plan with `matches` playable matches may queue now, and the groups of each."""
     spec, test = plan.spec, plan_sprt(plan)
     items = active_evaluations(state, spec.plan)
-    if test is None:
-        games_in_flight = matches * spec.games // JOBS_PER_SLOT
-    else:
-        games_in_flight = max(
-            concurrency.sprt_games_in_flight(test, first_player_sample(PlanScoreboard(plan, results), TEST)),
-            concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config),
-        )
+    games_in_flight = _games_in_flight(config, plan, results, matches)
     if version_players.version_prefix(spec.players[0]):
         groups = version_players.GROUPS
     else:
@@ -135,7 +148,13 @@ def _advance_match(
     default_priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
     priority = default_priority if plan.spec.priority is None else plan.spec.priority
     by_versions = bool(version_players.version_prefix(a))
-    pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, {MEETING: meeting.name})
+    options = plan.options or {}
+    params = {
+        f"options_{side}": encode_options(options[player]) for side, player in (("a", a), ("b", b)) if player in options
+    }
+    pairing = Pairing(
+        plan.spec.config, a, b, meeting.missing, name, priority, groups, {MEETING: meeting.name, **params}
+    )
     new_items = next_evaluations(state, pairing, names, items)
     needs_template = by_versions and new_items and state.template(version_players.TEMPLATE) is None
     return [_template_for_versions(), *new_items] if needs_template else new_items

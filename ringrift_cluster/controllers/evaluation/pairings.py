@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.engines import version_players
-from executors.jobs.templates import seed_for_work
+from executors.engines.player_options import without_options
+from executors.jobs.templates import FIRST_OPENING, seed_for_work, used_parameter_names
+from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
+from statemachine.evaluation.plans import MEETING
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
@@ -46,7 +49,7 @@ class Pairing(Struct, frozen=True):
     params: Mapping[str, str] = {}
 
 
-def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made: Iterable[Work] = ()) -> list[AddWork]:
+def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made: Sequence[Work] = ()) -> list[AddWork]:
     """Return the next evaluation work items for the remaining games of a pairing, at most one per name.
 
     `made` lists the existing work items. The games of those that are unfinished are not queued again.
@@ -54,10 +57,18 @@ def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made:
     config = state.configs()[pairing.config]
     remaining_groups = -(-pairing.games // games_per_group(config)) - unfinished_group_count(made)
     groups_per_item = pairing.groups or config.gate.groups_per_job
-    return [
+    items = [
         _build_evaluation_item(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
         for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False)
     ]
+    template = state.template(items[0].template) if items else None
+    if template is not None and FIRST_OPENING in used_parameter_names(template):
+        group_games, meeting = games_per_group(config), pairing.params.get(MEETING, "")
+        opening = openings.next_opening(state, pairing.gauntlet, meeting, items[0].work, made, group_games)
+        for index, item in enumerate(items):
+            items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
+            opening += openings.opening_count(item.params["groups"], item.params["games"], group_games)
+    return items
 
 
 def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, name: str, groups: int) -> AddWork:
@@ -86,7 +97,7 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
             # Games of a player against itself must not affect the ratings.
             **({} if pairing.a == pairing.b else {"participant_a": pairing.a, "participant_b": pairing.b}),
             **({"players": str(config.players)} if by_versions else _engine_params(pairing, gate.harness)),
-            **{side: player for side, player in sides.items() if not models[side]},
+            **{side: without_options(player) for side, player in sides.items() if not models[side]},
             **pairing.params,
         },
         inputs=tuple(Input(name=side, digest=digest) for side, digest in models.items() if digest),
@@ -97,7 +108,8 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
 def _engine_params(pairing: Pairing, default_harness: str) -> dict[str, str]:
     """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
     # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
-    engines = [player.partition("@")[2].replace(HEURISTIC, "") or default_harness for player in (pairing.a, pairing.b)]
+    players = map(without_options, (pairing.a, pairing.b))
+    engines = [player.partition("@")[2].replace(HEURISTIC, "") or default_harness for player in players]
     return {"engine": ",".join(engines)} if set(engines) != {default_harness} else {}
 
 

@@ -113,3 +113,11 @@ def test_invalid_hypotheses_are_refused_and_a_repeat_must_have_the_same_hypothes
     cluster.refuses(replace(ONE_SIDED, sprt=None), Code.CONFLICT)
     cluster.do(replace(ONE_SIDED, plan="two-sided", sprt=None))
     assert cluster.state.plans["two-sided"].sprt is UNSET
+
+
+def test_a_plan_stores_the_options_of_its_players() -> None:
+    cluster, start = given(RaiseFeatureLevel(4)), replace(ONE_SIDED, options={"new": {"Skill Level": "3"}})
+    cluster.refuses(replace(start, options={"other": {"Hash": "1"}}), Code.INVALID, "other")
+    cluster.do(start, start)
+    assert cluster.restored().state.plans["t"].options == start.options
+    cluster.refuses(replace(start, options={"new": {"Skill Level": "4"}}), Code.CONFLICT)

@@ -15,7 +15,13 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
-from statemachine.work.project_versions import MAX_LISTED_VERSIONS, PROJECT, add_and_select_version, versions_in_use
+from statemachine.work.project_versions import (
+    MAX_LISTED_VERSIONS,
+    PROJECT,
+    add_and_select_version,
+    add_unselected_version,
+    versions_in_use,
+)
 from tests.support.messages import words_in
 from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
 
@@ -113,3 +119,12 @@ def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
     cluster.refuses(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, 2)
     cluster.do(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
     cluster.do(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))
+
+
+def test_versions_for_tests_never_displace_the_selected_previous_or_newest_version() -> None:
+    previous, selected, newest, *patches = (ProjectVersion(f"{n:064x}") for n in range(2 * MAX_LISTED_VERSIONS))
+    project = ProjectVersions((previous, selected, newest), selected.digest, before=previous.digest)
+    for patch in patches:
+        project = add_unselected_version(project, patch, ())
+    assert (project.selected, project.before) == (selected.digest, previous.digest)
+    assert project.versions == (previous, selected, *patches[3 - MAX_LISTED_VERSIONS :], newest)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 from msgspec.structs import replace
 
@@ -14,12 +16,53 @@ from executors.agent.interactive.stage_programs import (
     prepare_stage_program,
     program_for_code_version,
 )
+from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.agent.version_match import MatchSide
 from executors.engines import version_players
+from executors.jobs.project_build import BuildFailed
+from executors.jobs.templates import used_parameter_names
+from executors.storage.fetch import FetchFailed
+from executors.storage.packed_tree import TreeArchiveError
+from statemachine import queries
 from statemachine.models.registry import participant_model_digest
 from statemachine.replica import ReplicaError
+from statemachine.settings.projects import ProjectVersion
 from statemachine.state import State
+
+
+async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
+    """Build the code version of each player that is one, and pass its directory as `{tree_a}` or `{tree_b}`."""
+    template, projects = runner.assignment.template, runner.context.projects
+    if template is None or start.template is None or projects is None or not template.project:
+        return
+    for side in "ab":
+        prefix = version_players.build_prefix(runner.assignment.work.spec.params.get(f"participant_{side}", ""))
+        if not prefix:
+            continue
+        try:
+            if f"tree_{side}" not in used_parameter_names(template):
+                raise ProgramUnavailable(f"the evaluation command no longer uses {{tree_{side}}}")
+            version, archive = await runner.context.read(
+                partial(_find_version, project=template.project, prefix=prefix)
+            )
+            fetch = partial(fetch_input_file, runner, archive)
+            tree = await runner.orders.await_interruptible_step(
+                projects.tree(version, fetch, template.defaults.get("python", ""))
+            )
+        except (FetchFailed, ReplicaError, OSError) as error:
+            raise JobStartError("infrastructure", f"cannot fetch the code of player {side}: {error}") from error
+        except (ProgramUnavailable, BuildFailed, TreeArchiveError) as error:
+            raise JobStartError("user", f"player {side} cannot play: {error}") from error
+        start.template = replace(start.template, defaults={**start.template.defaults, f"tree_{side}": str(tree)})
+
+
+def _find_version(state: State, project: str, prefix: str) -> tuple[ProjectVersion, queries.ResolvedInput]:
+    listed = state.project(project)
+    for version in listed.versions if listed is not None else ():
+        if version.digest.startswith(prefix):
+            return version, queries.resolve_input(state, "project", version.digest)
+    raise ProgramUnavailable(f"version {prefix} of the project is no longer available")
 
 
 async def prepare_players(runner: JobContext, start: PreparedJob) -> None:

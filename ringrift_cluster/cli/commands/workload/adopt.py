@@ -73,6 +73,8 @@ class AdoptionResult(msgspec.Struct, frozen=True):
     kept: list[str] = []
     #: The code version that new jobs used before this command, or empty if there was none.
     before: str = ""
+    #: Whether the project has no training pipeline, and only plays tests and tournaments.
+    evaluation_only: bool = False
 
 
 ProjectOption = Annotated[
@@ -135,7 +137,7 @@ def adopt(
             result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
             call.emit(result, _format_adoption_result)
             succeeded = not any(stage.problem for stage in stages)
-            if succeeded and stages and jobs and not call.as_json:
+            if succeeded and stages and jobs and not call.as_json and not adoption.found.evaluation_only:
                 _wait_for_first_job(client, adoption.keys[0])
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
@@ -199,6 +201,8 @@ class _AdoptionRun:
 
     def fit(self, trials: list[_TrialGroup], jobs: int, *, reset: bool) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
+        if self.found.evaluation_only:
+            return []
         previous_configs = {
             key: None if reset else setting_changes.registered_config(self._current_settings, key, value)
             for key, value in self.configs.items()
@@ -274,6 +278,7 @@ class _AdoptionRun:
             changes,
             preserved_names,
             previous_title,
+            self.found.evaluation_only,
         )
 
 
@@ -319,6 +324,7 @@ def _run_trials(
             capabilities = None
             if passed and not any(stage.problem for stage in stages):
                 passed.forget()
+            if passed and not any(stage.problem for stage in stages) and not project.evaluation_only:
                 capability_trials = CapabilityTrials(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
                 )
@@ -476,6 +482,10 @@ def _format_adoption_result(value: AdoptionResult) -> Iterable[Printable]:
         descriptions |= dict.fromkeys(value.kept, "with the new stages")
         rows = ((name, descriptions.get(name) or bytes(text).decode()) for name, text in value.settings.items())
         yield Table(["setting", "value"], rows)
+        return
+    if value.evaluation_only:
+        yield f"settings written: {len(value.settings)}; the project is ready for `ringrift-node abtest start`"
+        yield from value.notes
         return
     yield f"settings written: {len(value.settings)}; the pipeline runs on {'GPUs' if value.gpus else 'CPUs'}:"
     yield from (f"  ringrift-node settings show {name}" for name in value.settings if name.startswith("config/"))

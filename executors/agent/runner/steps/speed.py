@@ -1,0 +1,21 @@
+"""Measures the speed of the machine for a job whose template uses `{machine_speed}`."""
+
+from __future__ import annotations
+
+from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
+from executors.jobs import machine_speed
+
+
+async def measure_machine_speed(runner: JobContext, start: PreparedJob) -> None:
+    if start.template is None or not machine_speed.needs_measurement(start.template):
+        return
+    context = runner.context
+    runner.report_starting()
+    # A probe runs on the job's own machine and cores, also if that is an SSH host.
+    probes = ProbeRunner(context.driver, context.data_dir, context.cpus)
+    try:
+        speed = await runner.orders.await_interruptible_step(probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S))
+    except ProbeError as error:
+        raise JobStartError("infrastructure", f"cannot measure the speed of the machine: {error}") from error
+    start.template = machine_speed.with_speed(start.template, speed)

@@ -1,0 +1,39 @@
+"""Assigns ranges of an opening book to evaluations, so that the jobs of a match do not repeat each other's openings.
+
+The cluster does not know the book. A job plays the entries from `first_opening` on, modulo the length of the book.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from executors.jobs.templates import FIRST_OPENING, seed_for_work
+from statemachine.evaluation.plans import MEETING
+from statemachine.schema.work import Work
+from statemachine.state import State
+
+
+def opening_count(groups: str, games: str, group_games: int) -> int:
+    """Return how many openings a job may play. A stage can fix `games` at more than the job's groups have."""
+    group_count, game_count = (int(text) if text.isdecimal() else 0 for text in (groups, games))
+    return max(group_count, -(-game_count // group_games))
+
+
+def next_opening(state: State, test: str, meeting: str, name: str, made: Iterable[Work], group_games: int) -> int:
+    """Return the first opening of the work item `name`, which follows the ranges of its match's earlier items.
+
+    Each test starts elsewhere in the book. Otherwise deterministic players would repeat the games of an earlier test,
+    which would count twice in the ratings.
+    """
+    if not test:
+        return seed_for_work(f"{name} {state.cluster.seq}")
+    stem, _, number = name.rpartition("-")
+    predecessor = state.work.get(f"{stem}-{int(number) - 1}") if number.isdecimal() else None
+    unfinished = (state.work[item] for item in state.index.gauntlet_work.get(test, ()))
+    earlier_params = (item.spec.params for item in (*made, *unfinished, predecessor) if item is not None)
+    range_ends = (
+        int(params[FIRST_OPENING]) + opening_count(params.get("groups", ""), params.get("games", ""), group_games)
+        for params in earlier_params
+        if params.get(FIRST_OPENING, "").isdecimal() and params.get(MEETING, "") == meeting
+    )
+    return max(range_ends, default=seed_for_work(test))

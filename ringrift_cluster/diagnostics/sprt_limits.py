@@ -1,0 +1,38 @@
+"""Explains that a sequential test leaves slots idle because it limits its games in flight."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ringrift_cluster.controllers.evaluation.gauntlets import gating_games_in_flight
+from ringrift_cluster.controllers.evaluation.match_plans import limited_games_in_flight
+from ringrift_cluster.controllers.evaluation.pairings import active_evaluations, games_per_group, unfinished_group_count
+from statemachine.schema.work import LIVE_WORK
+from statemachine.state import State
+from statemachine.work.eligibility import Obstacle
+
+
+def limited_tests(state: State) -> Iterator[Obstacle]:
+    """Yield an obstacle for each running A/B test or gating match whose running jobs exhaust its limit."""
+    for name in state.index.gauntlet_work:
+        plan, gauntlet = state.plans.get(name), state.gauntlets.get(name)
+        test = plan or gauntlet
+        config = state.config(test.spec.config) if test is not None and not test.finished_at_ms else None
+        items = active_evaluations(state, name)
+        running = [item for item in items if item.status in LIVE_WORK]
+        if config is None or not running:
+            continue
+        limit = 0
+        if plan is not None and len(running) == len(items):
+            limit = limited_games_in_flight(state, config, plan)
+        elif gauntlet is not None:
+            allowed = gating_games_in_flight(config, gauntlet)
+            groups_with_next_job = unfinished_group_count(running) + unfinished_group_count(running[-1:])
+            limit = allowed if groups_with_next_job * games_per_group(config) > allowed else 0
+        if limit:
+            text = (
+                f"the test {name} is at its limit of {limit} games in flight (running jobs: {len(running)}), because "
+                "games that finish after its decision are wasted; the limit grows with the length of the test, and "
+                "other tests can use the idle slots"
+            )
+            yield Obstacle("test_limit", text)
