@@ -166,6 +166,9 @@ slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, s
 gang: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
 	$(BIN)/python -m pytest -q --long gang tests/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
 
+uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
+	$(BIN)/python -m pytest -q --long uci tests/cluster/test_uci_example.py
+
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 

@@ -63,6 +63,7 @@ nav:
       - training/promote-models.md
       - training/tournaments.md
       - training/ab-tests.md
+      - training/engine-tests.md
       - training/searches.md
       - training/experiments.md
       - training/ringrift.md
