@@ -16,6 +16,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import checkout_files, git_revisions, manifest, setting_changes
+from ringrift_cluster.projects.code_versions import PackedVersion
 from ringrift_cluster.projects.manifest import BadProject, Project, ProjectNotFound
 from ringrift_cluster.protocol.projects import NewVersion
 from statemachine.settings.game_configs import GameConfig
@@ -43,17 +44,22 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
             raise fail(f"{config} is not registered; run `ringrift-node workload adopt .` first.", EXIT_USAGE)
         adopt(call, project.checkout)
         settings = _read_settings(call.client)
-    name = _project_with_version_players(settings, config)
-    resolved = []
-    for player in players:
-        reference, comma, options = player.removeprefix(GIT).partition(",")
-        is_local = name and player.startswith(GIT)
-        if is_local and (commit := checkout_files.resolve_commit(project.checkout, reference.strip())):
-            digest = _upload_commit(call.client, project, name, commit, settings)
-            print_text(f"{GIT}{reference} is commit {commit[:10]}", err=True)
+    if not (name := _project_with_version_players(settings, config)):
+        return [*players]
+    resolved, packed_commits = [], dict[str, PackedVersion]()
+    with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+        for player in players:
+            reference, comma, options = player.removeprefix(GIT).partition(",")
+            commit = player.startswith(GIT) and checkout_files.resolve_commit(project.checkout, reference.strip())
+            if not commit:
+                resolved.append(player)
+                continue
+            if commit not in packed_commits:
+                print_text(f"{GIT}{reference} is commit {commit[:10]}", err=True)
+                packed_commits[commit] = _pack_commit(project, commit, Path(temp_dir, commit))
+            digest = packed_commits[commit].version.digest
             resolved.append(f"{version_players.build_player_name(digest)}{comma}{options}")
-        else:
-            resolved.append(player)
+        _add_missing_versions(call.client, name, [*packed_commits.values()])
     return resolved
 
 
@@ -72,18 +78,25 @@ def _project_with_version_players(settings: setting_changes.Settings, config: st
     return template.project if {"tree_a", "tree_b"} <= used_parameter_names(template) else ""
 
 
-def _upload_commit(client: Client, project: Project, name: str, commit: str, settings: setting_changes.Settings) -> str:
-    """Add a commit to the versions of the project `name` without selecting it, and return its digest."""
-    with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
-        try:
-            packed = git_revisions.pack_commit(project, commit, Path(temp_dir))
-        except BadProject as error:
-            raise fail(f"{error}.", EXIT_USAGE) from error
-        for note in packed.notes:
-            print_text(note, err=True)
-        # Only an administrator can add code, but anyone may test a version that the cluster already has.
-        listed = setting_changes.distributed_projects(settings)[name].find(packed.version.digest)
-        if listed is None or listed.build != packed.version.build:
-            client.upload(packed.file, kind=PROJECT)
-            client.add_version(NewVersion(project=name, version=packed.version, select=False))
-    return packed.version.digest
+def _pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
+    place.mkdir()
+    try:
+        packed = git_revisions.pack_commit(project, commit, place)
+    except BadProject as error:
+        raise fail(f"{error}.", EXIT_USAGE) from error
+    for note in packed.notes:
+        print_text(note, err=True)
+    return packed
+
+
+def _add_missing_versions(client: Client, project: str, wanted: Sequence[PackedVersion]) -> None:
+    """Add the versions that the project lacks, without selecting them. Testing listed versions needs no admin scope."""
+    for _ in wanted:
+        # Read the list each time, because adding a version can drop the oldest, which may be another player.
+        versions = setting_changes.distributed_projects(_read_settings(client))[project].versions
+        listed = {(version.digest, version.build) for version in versions}
+        missing = [packed for packed in wanted if (packed.version.digest, packed.version.build) not in listed]
+        if not missing:
+            return
+        client.upload(missing[0].file, kind=PROJECT)
+        client.add_version(NewVersion(project=project, version=missing[0].version, select=False))

@@ -28,6 +28,7 @@ from statemachine.evaluation import sprt
 from statemachine.evaluation.samples import build_sample
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
+from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.feeding import Voter
@@ -81,6 +82,20 @@ def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: 
         with pytest.raises(Problem):
             PlayerNameResolver(voter.machine.state, "chess").resolve_player_names([player])
     cli("settings", "change", "config/chess", "enabled=true", code=1)
+
+
+def test_a_new_commit_does_not_displace_its_opponent(
+    cli: Any, voter: Voter, repository: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(project_versions, "MAX_LISTED_VERSIONS", 3)
+    for number in range(2):
+        cli("abtest", "start", "chess", "git:HEAD", "git:base", "--id", f"t{number}")
+        cli("abtest", "cancel", f"t{number}")
+        write(repository, "search.c", text=f"patch {number}")
+        git(repository, "commit", "-qam", "next")
+    cli("abtest", "start", "chess", "git:HEAD", "git:base")
+    commits = {version.commit for version in voter.machine.state.project("engine").versions}
+    assert commits == {*git(repository, "rev-parse", "HEAD", "HEAD~2", "base").split()}
 
 
 def head(repository: Path) -> str:
