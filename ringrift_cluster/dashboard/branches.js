@@ -23,6 +23,7 @@ export function describeUsage(runs) {
   return `${formatHours(sum(runs, "gpu_hours"))}${budgetHours ? ` of ${formatHours(budgetHours)}` : ""} ${machineHoursUnit()}`;
 }
 
+const formatSpent = ({ spent }) => spent.replace("GPU hours", machineHoursUnit());
 const formatStatuses = ({ runs }) => [...new Set(runs.map((run) => run.status))].join(", ");
 
 /** Return the distinct settings in which a branch differs from its parent, as {field, value, parent}. */
@@ -107,8 +108,8 @@ function branchDetails(branch) {
   const changedSettings = differences(branch);
   const hasRunActions = runs.length > 1 && hasScope("admin");
   return [
-    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${first.spent} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
-    others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${comparison.spent} each: ${comparison.sentence}`))),
+    first && h("p", null, withInlineCode(shortenDigests([`Compared at equal ${first.at}, ${formatSpent(first)} each, with a 95 % confidence interval.`, splitFirstSentence(first.sentence)[1], next].filter(Boolean).join(" ")))),
+    others.map((comparison) => h("p", null, shortenDigests(`At equal ${comparison.at}, ${formatSpent(comparison)} each: ${comparison.sentence}`))),
     !population && changedSettings.length > 0 && h("section", { class: "part differs" }, h("h2", null, "Changed settings"),
       table(["Setting", branch.name, parent], changedSettings.map((difference) => [difference.field, h("strong", null, shortenDigests(difference.value)), shortenDigests(difference.parent) || "not set"]))),
     population && roundsSection(population),

@@ -50,7 +50,7 @@ function valueTicks(low, high, maxTicks, log) {
     return values.filter((_, index) => index % Math.ceil(values.length / (maxTicks + 3)) === 0);
   }
   const values = ticks(low, high, maxTicks);
-  return values.length < 3 ? ticks(low, high, Math.max(2.5 * maxTicks, 5)) : values;
+  return values.length < 3 ? ticks(low, high, Math.max(1.6 * maxTicks, 5)) : values;
 }
 
 const MINUTE_MS = 60_000;

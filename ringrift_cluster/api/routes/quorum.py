@@ -76,7 +76,7 @@ async def _replication_progress(call: RequestContext, leader: str) -> dict[str, 
     else:
         url = call.services.voter_address(leader) or ""
         voter_list = await query_voter(call, url, "/raft/voters?local=true", VoterList, VOTER_STATUS_TIMEOUT_S)
-    return {row.node_id: row for row in voter_list.voters} if voter_list else {}
+    return {row.node_id: row for row in voter_list.voters if row.state != "unknown"} if voter_list else {}
 
 
 def _voter_health(

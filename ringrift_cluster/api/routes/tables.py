@@ -6,6 +6,7 @@ A route copies the list of rows on the state machine's thread, and examines the 
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from itertools import islice
@@ -206,11 +207,13 @@ def _select_page(
     matches = list(filter(keep, rows))
     for word in query.text.casefold().split():
         matches = [row for row in matches if word in text(row).casefold()]
+    total, end = len(matches), query.offset + query.limit
     if sort_key is not None:
-        matches.sort(key=sort_key, reverse=query.descending)
+        # A full sort of a large table would hold the interpreter lock long enough to delay Raft heartbeats.
+        matches = (heapq.nlargest if query.descending else heapq.nsmallest)(end, matches, key=sort_key)
     elif query.descending:
         matches.reverse()
-    return matches[query.offset : query.offset + query.limit], len(matches)
+    return matches[query.offset : end], total
 
 
 def _requested_statuses(names: str, known: type[StrEnum]) -> frozenset[str]:
