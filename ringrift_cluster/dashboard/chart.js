@@ -216,7 +216,7 @@ export function chart(lines, { label, from, to, width, height = 300, low, high, 
   return h("figure", { class: "chart" },
     svg("svg", { viewBox: `0 0 ${width} ${height}`, role: inlineLegend ? "group" : "img", "aria-label": label, tabindex: allPoints.length ? 0 : null, onpointermove: allPoints.length ? onPointerMove : null, onpointerleave: hideValues, onkeydown: onKeyDown },
       svg("text", { x: left - 8, y: 10, "text-anchor": "end" }, unit),
-      allPoints.length > 0 && valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, log).map((value) => [
+      allPoints.length > 0 && valueTicks(fromAxis(yMin), fromAxis(yMax), height / 60, log).filter((value) => format !== number || Number.isInteger(value)).map((value) => [
         svg("line", { class: "grid", x1: left, x2: right, y1: y(value), y2: y(value) }),
         svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
       ]),

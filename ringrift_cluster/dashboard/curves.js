@@ -17,7 +17,7 @@ const MAX_LEGEND_ENTRIES = 18;
 
 const format = (value) => Number(value.toPrecision(3));
 const metricTitle = (name) => name.replaceAll("_", " ");
-const metricNames = (runs) => [...new Set(runs.flatMap((run) => Object.keys(run.response.losses)))].sort((a, b) => a.length - b.length || a.localeCompare(b));
+const metricNames = (runs) => [...new Set(runs.flatMap((run) => Object.keys(run.response.losses)))].sort();
 
 /** Return the configs to compare. Default: the first config that has been trained, and its branches. */
 function selectedConfigs({ configs }) {

@@ -15,14 +15,15 @@ const LIVE_POLL_INTERVAL_MS = 2_000;
 
 const isActive = (job) => ACTIVE_JOBS.split(",").includes(job.actual);
 const duration = (job) => (job.started_at_ms ? formatDuration((job.finished_at_ms || store.status.clock_ms) - job.started_at_ms) : "");
-const formatPairs = (values) => Object.entries(values).map(([name, value]) => `${name}=${shortenDigests(value)}`).join("  ");
+const formatPairs = (values) => Object.entries(values).map(([name, value]) => `${name}=${shortenDigests(value)}`).join(", ");
 
 const details = (job, item) => h("div", { class: "two" },
   definitionList([
     ["Work item", link("work", job.work)],
     ["Type", join([job.work_type, job.config])],
     ["Node", [link("node", job.peer), job.gpus.length > 0 && `, ${pluralize(job.gpus.length, "GPU")}`]],
-    ["Assigned", join([formatTime(toLocalTime(job.granted_at_ms)), shortenDigests(job.placed)])],
+    ["Assigned", formatTime(toLocalTime(job.granted_at_ms))],
+    ["Placement", shortenDigests(job.placed)],
     ["Duration", duration(job)],
     ["Exit code", job.exit_code && String(job.exit_code)],
     ["Restarts", job.restarts && `${number(job.restarts.count)}; last error: ${job.restarts.error}`],

@@ -46,7 +46,7 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     page.refresh_until("policy loss 0.1", "#losses")
     page.run("document.querySelector('#losses svg[tabindex]').focus()")
     page.press("ARROW_LEFT")
-    page.wait("g6 0.0769, g7 0.1", "#losses .reading")
+    assert "g7" not in page.wait("g6 0.0769", "#losses .reading"), "g7 has not reached step 38"
     report_losses(services, 7, range(30, 60))
     replica.run(finish_command)
     page.refresh_until("policy loss 0.05", "#losses")
