@@ -93,7 +93,8 @@ def first_axis_length(path: Path, array: str) -> int:
         with zipfile.ZipFile(path) as archive:
             if (corrupt_member := archive.testzip()) is not None:
                 raise RecordCountError(f"the archive member {corrupt_member} is corrupt")
-            with archive.open(f"{array}.npy") as member:
+            # Like NumPy, accept a member without the extension, as KataGo writes them.
+            with archive.open(array if array in archive.namelist() else f"{array}.npy") as member:
                 shape = _parse_npy_shape(member.read(MAX_HEADER_BYTES))
     except KeyError as error:
         raise RecordCountError(f"the archive has no array {array!r}") from error

@@ -67,6 +67,9 @@ def test_an_array_is_counted_along_its_first_axis(tmp_path: Path) -> None:
     np.savez_compressed(path, features=np.zeros((12, 3, 2)), value=np.zeros(12), scalar=np.float32(1))
     assert count_records(path, "npz:features") == count_records(path, "npz:value") == 12
     assert count_records(path, "npz:scalar") == 1
+    with zipfile.ZipFile(path, "a") as archive:
+        archive.writestr("no_extension", archive.read("value.npy"))
+    assert count_records(path, "npz:no_extension") == 12
 
 
 def test_a_number_is_read_from_json(tmp_path: Path) -> None:
