@@ -289,7 +289,8 @@ def adapt_project_pipeline(
 
     Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
     """
-    speeds = abilities.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0))
+    # A stage that failed with the trained model has no measured speed.
+    speeds = dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0)) | abilities.speeds
     sizes: dict[str, dict[str, Any]] = {**choose_pipeline_sizes(speeds, jobs, players)}
     sizes["gate"]["harness"] = "evaluation"
     if abilities.fixed_games:

@@ -14,6 +14,7 @@ from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_pr
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.manifest_schema import project_file_schema
 from ringrift_cluster.projects.passed_trials import PREFIX, PassedTrials
+from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from ringrift_cluster.projects.trial_files import StageFile, output_warnings
 from tests.support.messages import mentions, raises_with
@@ -155,5 +156,6 @@ def test_unread_files_and_several_models_cause_warnings(tmp_path: Path) -> None:
     ],
 )
 def test_chosen_sizes_neither_disable_nor_contradict_those_of_the_file(tmp_path: Path, table: str, job_ms: int) -> None:
-    project = adapt_project_pipeline(load(tmp_path, FILE + table), ProjectCapabilities(), 2, 2, None)
+    partly_measured = ProjectCapabilities(speeds={"evaluation": ProgramSpeed(0.0, 1.0)})
+    project = adapt_project_pipeline(load(tmp_path, FILE + table), partly_measured, 2, 2, None)
     assert manifest.build_game_config(project, "go_2p").selfplay.job_ms == job_ms
