@@ -1,6 +1,7 @@
 """`GameViewCache`: runs programs on this node that extract games from stored files, so that users can view them.
 
-The program is either built in or provided by the project. It receives only the file and the game number.
+The program is either built in or provided by the project. It receives only the file and the game number. Without
+a program of the project, a game in a text format is shown as text.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from executors.agent.interactive.stage_programs import (
     template_without_tree_copy,
 )
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.engines import positions
+from executors.engines import positions, record_text
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
@@ -105,6 +106,8 @@ def run(
     """
     shutil.rmtree(place, ignore_errors=True)
     try:
+        if program == BUILT_IN and (text := record_text.read_game(file, number)):
+            return (text,)
         place.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}
         trial = Trial(

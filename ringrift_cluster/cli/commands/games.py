@@ -102,12 +102,21 @@ def list_(
     config: Config,
     limit: Limit = 100,
     after: Annotated[str, Option(help="Continue after the file with this digest.")] = "",
+    records: Annotated[
+        bool | None,
+        Option(
+            "--records/--training-data",
+            help="List only one kind of file. Default: both, or only the records if self-play writes them.",
+        ),
+    ] = None,
 ) -> None:
     """List the game files of a config, newest first."""
-    page = call.client.games(config, limit=limit, after=after)
+    page = call.client.games(
+        config, limit=limit, after=after, kind=None if records is None else "records" if records else "games"
+    )
     cells: Cells = {"digest": lambda row: row.file[:12]}
     note = f"more files are available; continue with --after {page.next}" if page.next else ""
-    call.emit_list(page, "digest games model name created=created_at_ms:ago", cells, note=note, config=config)
+    call.emit_list(page, "digest games model name created=created_at_ms:ago kind", cells, note=note, config=config)
 
 
 @app.command("show", watchable=False)
@@ -151,6 +160,10 @@ def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int
 def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
     position, moves = value.positions[number - 1], len(value.positions) - 1
     by = f" by {file.model}" if file.model else ""
+    if not moves and position.grid == "text" and not value.result:  # The text of a record, instead of positions
+        yield f"{file.config}, game {value.number} of file {value.file}{by}"
+        yield from ("", *position.board, *filter(None, [position.text]))
+        return
     yield f"{file.config}, {format_count(moves, 'move')}{by}: {value.result or 'result not recorded'}"
     yield f"game {value.number} of file {value.file}"
     yield ""

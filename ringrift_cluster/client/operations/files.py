@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Literal
 
 import msgspec
 
@@ -95,9 +95,14 @@ class FileOperations(Resource):
         )
 
     @operation
-    def games(self, config: str, *, limit: int = 100, after: str = "") -> Flow[GamesFiles]:
-        """List the stored games files of a config, newest first."""
-        return self.session.get("/games", GamesFiles, GamesFilter(config=config, limit=limit, after=after))
+    def games(
+        self, config: str, *, limit: int = 100, after: str = "", kind: Literal["games", "records"] | None = None
+    ) -> Flow[GamesFiles]:
+        """List the stored games files of a config, newest first.
+
+        `kind` selects training data or records. Default: both, or only the records if self-play writes them.
+        """
+        return self.session.get("/games", GamesFiles, GamesFilter(config=config, limit=limit, after=after, kind=kind))
 
     @operation
     def game(self, file: str, number: int = 1) -> Flow[ShownGame]:

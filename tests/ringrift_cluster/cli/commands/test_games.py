@@ -59,6 +59,8 @@ def test_files_are_listed_and_removed_by_name_or_digest_and_a_wrong_name_changes
             return done.output
 
         assert third[:12] in run("games", "list", "hex8_2p")
+        assert third[:12] in run("games", "list", "hex8_2p", "--training-data")
+        assert third[:12] not in run("games", "list", "hex8_2p", "--records")
         for unknown in ("new.db", "ccc", other, upload):
             run("games", "remove", "hex8_2p", "old.db", unknown, code=5)
         for ambiguous in ("twice.db", "a" * 12):
