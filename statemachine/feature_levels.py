@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from functools import cache
 from itertools import count
-from types import UnionType
-from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+from types import SimpleNamespace, UnionType
+from typing import Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-from msgspec import Struct, field
-from msgspec.structs import fields
+from msgspec import UNSET, Struct, field
+from msgspec.structs import asdict, fields
 
 #: A level higher than any real feature level.
 NEWEST = 1_000
+
+S = TypeVar("S", bound=Struct)
 
 
 class SinceLevel(NamedTuple):
@@ -53,19 +55,28 @@ def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
 
 def as_known_at(value: Struct, level: int) -> Struct:
     """Convert a value to its type at a feature level, dropping the fields that were added later."""
-    return msgspec.convert(value, struct_type_at_level(type(value), level), from_attributes=True)
+    return convert_struct(value, struct_type_at_level(type(value), level))
+
+
+def convert_struct(value: Struct, kind: type[S]) -> S:
+    """Convert a value between the types of two feature levels."""
+    if type(value) is kind:
+        return value
+    # msgspec rejects UNSET as the value of an attribute, but accepts a missing attribute.
+    set_fields = {name: field_value for name, field_value in asdict(value).items() if field_value is not UNSET}
+    return msgspec.convert(SimpleNamespace(**set_fields), kind, from_attributes=True)
 
 
 def minimum_feature_level(value: Struct) -> int:
     """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
     kind = type(value)
     levels = count(1)
-    return next(n for n in levels if msgspec.convert(as_known_at(value, n), kind, from_attributes=True) == value)
+    return next(n for n in levels if convert_struct(as_known_at(value, n), kind) == value)
 
 
 def first_unsupported_field(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
-    round_tripped = msgspec.convert(as_known_at(value, level), type(value), from_attributes=True)
+    round_tripped = convert_struct(as_known_at(value, level), type(value))
     for name in value.__struct_fields__:
         if (field_value := getattr(value, name)) != getattr(round_tripped, name):
             inner = first_unsupported_field(field_value, level) if isinstance(field_value, Struct) else ""

@@ -31,6 +31,7 @@ from statemachine.schema.models import Derivation, Model
 from statemachine.schema.peers import Peer
 from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
+from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work, WorkStatus
@@ -139,6 +140,7 @@ class State:
         self.derivations = cast(dict[str, Derivation], self.tables["derivations"])
         self.branches = cast(dict[str, Branch], self.tables["branches"])
         self.populations = cast(dict[str, Population], self.tables["populations"])
+        self.prices = cast(dict[str, PriceHistory], self.tables["prices"])
         self._voters = cast(dict[str, Voters], self.tables["voters"])
         self.index = Indexes()
         self.copies = SnapshotTableCopies()
@@ -149,6 +151,7 @@ class State:
         self.autoscaling = st.Autoscaling()
         self.rentals = st.Rentals()
         self.schedule = st.Schedule()
+        self.billing = st.Billing()
         #: Each external worker's latest claim and its time, newest last. This is local to the replica, so no transition
         #: may depend on it.
         self.latest_claims: dict[str, tuple[int, ClaimWork]] = {}
@@ -296,6 +299,8 @@ class State:
             self.rentals = value
         elif isinstance(value, st.Schedule):
             self.schedule = value
+        elif isinstance(value, st.Billing):
+            self.billing = value
         else:
             self._keyed[name] = value
             self._group_cache = {}
@@ -410,6 +415,7 @@ class Txn:
         self.branches: TransactionTable[Branch] = TransactionTable(self, "branches", "branch")
         self.branches.keep = self._refresh_branch_settings
         self.populations: TransactionTable[Population] = TransactionTable(self, "populations", "population")
+        self.prices: TransactionTable[PriceHistory] = TransactionTable(self, "prices", "price history")
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
         self.settings.keep = self._apply_setting
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")

@@ -24,6 +24,8 @@ class MachineOffer(Struct, frozen=True):
     max_queued: int = 0
     #: Maximum number of machines of this type, including those that have yet to start; 0 means no limit.
     max_running: int = 0
+    #: The exact hourly price in currency units. Empty if it is a whole number of cents.
+    price_per_hour: str = ""
 
     @property
     def is_pilot(self) -> bool:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import os
 import signal
 import sys
@@ -25,6 +24,7 @@ from msgspec import Meta, Struct
 from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
+from ringrift_cluster.config.prices import cents_rounded_up, price_fields
 
 MAX_REASON_CHARS = 100
 QUERY_TIMEOUT_S = 60.0
@@ -102,7 +102,7 @@ class Provider:
         return [
             MachineOffer(
                 machine_type.type,
-                math.ceil(round(machine_type.price_per_hour * 100, 6)),
+                cents_rounded_up(machine_type.price_per_hour),
                 build_peer_facts(
                     machine_type.cpu_slots,
                     machine_type.ram_gb,
@@ -112,6 +112,7 @@ class Provider:
                 ),
                 machine_type.max_queued,
                 machine_type.max_running,
+                price_per_hour=price_fields(machine_type.price_per_hour).get("price_per_hour", ""),
             )
             for machine_type in by_name.values()
         ]

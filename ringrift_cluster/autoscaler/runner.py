@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from secrets import token_hex
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_timeout_ms
@@ -43,6 +44,7 @@ from ringrift_cluster.autoscaler.reconcile import (
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
+from statemachine.accounting import prices
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
@@ -285,7 +287,9 @@ class Autoscaler:
         """Add a new machine to the inventory, then ask the provider to create it."""
         status = self._replica.status()
         name = f"{machine_name_prefix(status.cluster_id)}{self._fresh_name()}"
-        machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms))
+        level = (await self._replica.read(lambda state: state.cluster.feature_level)).value
+        exact_price = offer.price_per_hour if offer.price_per_hour and level >= prices.LEVEL else UNSET
+        machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms, price_per_hour=exact_price))
         if await self._put(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)
             self._start_provider_call(

@@ -6,7 +6,6 @@ or `22:30` as a number.
 
 from __future__ import annotations
 
-import math
 import re
 from collections import Counter
 from collections.abc import Mapping
@@ -17,7 +16,7 @@ import yaml
 
 from executors.drivers.ssh.address import PORT, parse_login, split_address
 from executors.text import files as text_files
-from executors.text import numbers
+from ringrift_cluster.config import prices
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.fleet import inventory
 from statemachine.settings import Machine
@@ -43,7 +42,7 @@ PROVIDERS = {
     "lambda_id": "lambda",
     "aws_instance_id": "aws",
 }
-#: The field with a machine's hourly price. The cluster stores the price in cents of the same currency.
+#: The field with a machine's hourly price. The currency is that of the `billing` setting.
 PRICE_FIELD = "price_per_hour"
 _ADDRESSES = ("ssh_host", "ssh_port", "tailscale_ip", "p2p_enabled")
 _NAT_REASON = "a node behind NAT connects to the voters and is reached through that connection"
@@ -361,7 +360,7 @@ class _HostReader:
             elif key in PROVIDERS:
                 attributes |= {"provider": PROVIDERS[key], "provider_id": text}
             elif key == PRICE_FIELD:
-                attributes["cents"] = _parse_price_cents(text)
+                attributes |= prices.parse_price(PRICE_FIELD, text)
             elif key == "p2p_enabled":
                 attributes["takes_part"] = _parse_boolean(key, text)
             elif key == "tailscale_ip":
@@ -417,16 +416,6 @@ def _parse_integer(name: str, text: str) -> int:
     if match is None:
         raise ValueError(f"invalid {name} {text!r}; expected a whole number")
     return int(match[1])
-
-
-def _parse_price_cents(text: str) -> int:
-    try:
-        price = numbers.parse_finite_number(text.strip("$\u20ac "))
-    except ValueError as error:
-        raise ValueError(f"{PRICE_FIELD} {text!r} {error}") from None
-    if price < 0:
-        raise ValueError(f"invalid {PRICE_FIELD} {text!r}; the price must not be negative")
-    return math.ceil(round(price * 100, 6))
 
 
 def _parse_boolean(name: str, text: str) -> bool:

@@ -11,8 +11,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
+from ringrift_cluster.config.prices import cents_rounded_up
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine.feature_levels import as_known_at
+from statemachine.accounting import prices
+from statemachine.feature_levels import as_known_at, convert_struct
 from statemachine.nodes import rentals
 from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
@@ -53,7 +55,9 @@ def format_voter_entries(voters: Voters) -> tuple[str, ...]:
 
 def restrict_to_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
-    return msgspec.convert(as_known_at(machine, level), Machine, from_attributes=True)
+    if machine.price_per_hour and level < prices.LEVEL:
+        machine = replace(machine, cents=cents_rounded_up(machine.price_per_hour))
+    return convert_struct(as_known_at(machine, level), Machine)
 
 
 def inventory_changes(
@@ -71,9 +75,10 @@ def inventory_changes(
             changes.append(ChangedMachine(MachineChange(name, machine, 0), "added"))
             continue
         old = view.machine
-        cents = old.cents if machine.cents is None else machine.cents
+        priced = old if machine.cents is None and not machine.price_per_hour else machine
         host_key = machine.host_key or old.host_key
-        new = replace(machine, host_key=host_key, rented=old.rented, folder=old.folder, cents=cents)
+        new = replace(machine, host_key=host_key, rented=old.rented, folder=old.folder)
+        new = replace(new, cents=priced.cents, price_per_hour=priced.price_per_hour)
         if new != old:
             changes.append(ChangedMachine(MachineChange(name, new, view.version), "changed", _changed_fields(old, new)))
     for name, view in inventory.items():

@@ -12,6 +12,8 @@ from statemachine.schema.models import Cost
 
 class CostQuery(View, frozen=True, kw_only=True):
     hours: Annotated[float, Meta(gt=0, le=168, description="Length of the reporting period, in hours before now.")] = 24
+    rows: Annotated[bool, Meta(description="Include `rows`, which has an entry for each config and node.")] = True
+    nodes: Annotated[bool, Meta(description="Include `nodes`, which has an entry for each node.")] = True
 
 
 class CostRow(Struct, frozen=True):
@@ -23,12 +25,41 @@ class CostRow(Struct, frozen=True):
     cost: Cost
 
 
+class ConfigCost(Struct, frozen=True):
+    """The cost of one game config's jobs on all nodes."""
+
+    config: str
+    jobs: int
+    cost: Cost
+
+
+class NodeCost(Struct, frozen=True):
+    """The bill of one machine. Machine time is GPU time or, on a machine without GPUs, CPU slot time."""
+
+    node: str
+    bill: Cost
+    idle: Cost
+    #: The current hourly price. Null if unknown.
+    cents_per_hour: float | None
+
+
 class CostTable(Struct, frozen=True):
-    """Job costs, sorted by cost and then by machine time, highest first."""
+    """The bill and the job costs. Lists are sorted by cost and then by machine time, highest first."""
 
     #: The period covered. It is shorter than requested if finished work is not retained that long.
     hours: float
+    #: The cost of all jobs.
     total: Cost
     rows: list[CostRow]
     #: The Elo gain of each config's champion since the start of the period.
     elo: dict[str, float]
+    #: The ISO 4217 code of the currency. Amounts are in hundredths of it.
+    currency: str = "USD"
+    #: The cost of all machines while they were up. Null in the response of a release before 0.4.0.
+    bill: Cost | None = None
+    #: The part of `bill` that no job used, including the time of lost jobs.
+    idle: Cost | None = None
+    nodes: list[NodeCost] = []
+    configs: list[ConfigCost] = []
+    #: False below feature level 4, where current prices are applied to the whole period.
+    historical_prices: bool = False

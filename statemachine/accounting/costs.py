@@ -1,49 +1,49 @@
 """The cost of machine time.
 
-A machine's hourly price comes from its provider or, if it is not rented, from the setting machine/NAME. The price is
-divided equally among the machine's GPUs, or among its CPU slots if it has no GPUs. The jobs on a machine therefore
-never cost more than the machine itself, and a CPU-only job on a GPU machine costs nothing.
+A machine's price (see `prices`) is divided equally among its GPUs, or among its CPU slots if it has no GPUs. A CPU-only
+job on a GPU machine therefore costs nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from statemachine.accounting import usage
+from statemachine.accounting import prices, usage
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.models import Cost
+from statemachine.schema.prices import PricePeriod
 from statemachine.state import State
 
 #: Upper bound that keeps a sum within the wire format's integer range, whatever prices are configured.
 MAX_TOTAL = 2**62
+_UNKNOWN_MACHINE = (PricePeriod(0, None, False, 0, 0),)
 
 
 def hourly_price(state: State, peer: str) -> int | None:
-    """Return a machine's hourly price in cents, or None if the price is unknown."""
-    rental, machine = state.rentals.machines.get(peer), state.machines().get(peer)
-    if rental is not None:
-        return rental.cents
-    if machine is None:
-        return None
-    return machine.rented.cents if machine.rented is not None else machine.cents
+    """Return a machine's hourly price in cents, rounded up, or None if the price is unknown."""
+    microcents = prices.current_microcents(state, peer)
+    return None if microcents is None else -(-microcents // prices.MICROCENTS_PER_CENT)
 
 
-def job_cost(state: State, job: Job, since_ms: int = 0) -> Cost:
-    """Return the machine time and cost of a job from `since_ms` until the job finished, or until now if it is running.
+def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTAL) -> Cost:
+    """Return the machine time and cost of a job within a time range. A running job is counted until now.
 
     As in `usage`, lost jobs are not counted.
     """
     if job.actual is Actual.LOST:
         return Cost()
-    ran_ms = (job.finished_at_ms or state.now_ms) - max(job.granted_at_ms, since_ms)
-    machine_ms = usage.job_machine_ms(job, job.granted_at_ms + max(ran_ms, 0))
-    cents, peer = hourly_price(state, job.peer), state.peers.get(job.peer)
-    if cents is None or peer is None:
+    start_ms, end_ms = max(job.granted_at_ms, since_ms), min(job.finished_at_ms or state.now_ms, until_ms)
+    periods = prices.price_periods(state, job.peer) or _UNKNOWN_MACHINE
+    return sum_costs(_period_cost(job, *overlap) for overlap in prices.overlapping_periods(periods, start_ms, end_ms))
+
+
+def _period_cost(job: Job, period: PricePeriod, duration_ms: int) -> Cost:
+    machine_ms = usage.job_machine_ms(job, job.granted_at_ms + duration_ms)
+    if period.microcents is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)
-    if gpus := len(peer.facts.gpus):
-        return Cost(machine_ms, cents * machine_ms // gpus if job.gpus else 0)
-    slots = max(peer.facts.cpu_slots, 1)
-    return Cost(machine_ms, cents * machine_ms * min(job.needs.cpu_slots, slots) // slots)
+    units = period.gpus or max(period.cpu_slots, 1)
+    used_units = int(bool(job.gpus)) if period.gpus else min(job.needs.cpu_slots, units)
+    return Cost(machine_ms, period.microcents * machine_ms * used_units // (units * prices.MICROCENTS_PER_CENT))
 
 
 def sum_costs(costs: Iterable[Cost]) -> Cost:

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from statemachine.accounting import prices
 from statemachine.commands import Command, Once, command_wire_name, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
 from statemachine.errors import Code, Done, Refused
@@ -73,11 +74,13 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
     if is_removal:
         if old is not None:
             txn.settings.delete(cmd.name)
+            prices.record_setting_change(txn, cmd.name, value)
             txn.emit("SettingRemoved", cmd.name, by=cmd.by)
         return {"version": 0}
     if old is not None and old.value == value:
         return {"version": version}
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
+    prices.record_setting_change(txn, cmd.name, value)
     fields = _changed_fields(old.value, value) if old is not None and txn.cluster.feature_level >= 3 else ""
     txn.emit("SettingChanged", cmd.name, version=str(version + 1), by=cmd.by, fields=fields)
     return {"version": version + 1}
@@ -150,6 +153,8 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     if cmd.level != cluster.feature_level:
         txn.cluster = replace(cluster, feature_level=cmd.level)
         txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
+        if cluster.feature_level < prices.LEVEL <= cmd.level:
+            prices.start_histories(txn)
     return cmd.level
 
 

@@ -15,6 +15,7 @@ from collections import Counter
 from typing import Any
 
 from statemachine import stored_texts
+from statemachine.accounting import prices
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.cluster import tokens
 from statemachine.commands.peers import (
@@ -79,6 +80,7 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     if existing is None:
         txn.peers.put(cmd.peer, Peer(peer=cmd.peer, **fields))
     txn.peers.change(cmd.peer, **fields, wall_joined_at_ms=cmd.at_ms, left="")
+    prices.record_node_change(txn, cmd.peer)
     if existing is not None and existing.programs:
         txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
     if existing is not None and existing.idle_gpus:
@@ -138,6 +140,8 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.facts is not None and beat.facts.not_ready.startswith(PREEMPTED):
             gangs.stop_gangs_on_node(txn, beat.peer, "preempted", beat.facts.not_ready)
+        if beat.facts is not None or node.status is PeerStatus.DEAD:
+            prices.record_node_change(txn, beat.peer)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
@@ -177,6 +181,7 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
+    prices.record_node_change(txn, node.peer)
     txn.emit("PeerLeft", node.peer, reason=reason)
     if node.ephemeral:
         if node.status is not PeerStatus.DEAD:
@@ -279,6 +284,7 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
         gangs.stop_gangs_on_node(txn, node.peer, "lost", "the node stopped sending heartbeats")
     elif node.status is PeerStatus.SUSPECT:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
+        prices.record_node_change(txn, node.peer)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
         if node.ephemeral:
             _schedule_removal(txn, node)
@@ -296,4 +302,5 @@ def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
         if node.peer in artifact.holders:
             artifact_registry.remove_holder(txn, artifact, node.peer)
     txn.peers.delete(node.peer)
+    prices.record_node_change(txn, node.peer)
     txn.emit("PeerRemoved", node.peer, reason=reason)

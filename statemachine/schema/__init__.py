@@ -24,6 +24,7 @@
     derivations sha256                   Derivation    completed training jobs
     branches    config                   Branch        clients, the branch controller
     populations config . group           Population    clients, the population-based training controller
+    prices      machine name             PriceHistory  joins, the clock, changes of a price
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
@@ -49,6 +50,7 @@ from statemachine.schema.models import Derivation, Model
 from statemachine.schema.peers import Peer
 from statemachine.schema.plans import Plan
 from statemachine.schema.populations import Population
+from statemachine.schema.prices import PriceHistory
 from statemachine.schema.searches import Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work
@@ -84,12 +86,14 @@ TABLES: dict[str, type[Struct]] = {
     "derivations": Derivation,
     "branches": Branch,
     "populations": Population,
+    "prices": PriceHistory,
 }
 
 #: The feature level of each table that was added after level 1.
 TABLE_LEVELS: dict[str, int] = {
     **dict.fromkeys(("plans", "searches", "speeds", "usage"), 2),
     **dict.fromkeys(("derivations", "branches", "populations"), 3),
+    "prices": 4,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
@@ -117,4 +121,5 @@ KEYS: dict[str, Callable[[Any], str]] = {
     "derivations": attrgetter("digest"),
     "branches": attrgetter("spec.branch"),
     "populations": attrgetter("spec.population"),
+    "prices": attrgetter("machine"),
 }

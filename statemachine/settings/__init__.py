@@ -3,6 +3,7 @@
 from statemachine.settings.cluster import (
     Artifacts,
     Autoscaling,
+    Billing,
     Controller,
     Host,
     Limits,
@@ -19,6 +20,7 @@ from statemachine.settings.cluster import (
 __all__ = [
     "Artifacts",
     "Autoscaling",
+    "Billing",
     "Controller",
     "Host",
     "Limits",

@@ -13,6 +13,7 @@ A setting's name is GROUP or GROUP/KEY. Its value is JSON text, which is validat
     host/NAME          a machine with only an SSH server, and the node that runs jobs on it
     controller/NAME    whether a controller runs
     machine/NAME       an inventory entry: a machine's address, hardware and provider
+    billing            the currency of prices
     autoscaling        when the leader rents and terminates machines
     rentals            the cost of rented machines, including any not in the inventory; written by the autoscaler
 
@@ -35,6 +36,8 @@ from statemachine.feature_levels import SinceLevel
 from statemachine.types import Count, Id, Natural, Short, Text
 
 Span = Annotated[int, Meta(ge=1, le=10**12)]
+#: An amount of money as a decimal number, because the state contains no floats.
+Price = Annotated[str, Meta(pattern=r"^[0-9]{1,7}(\.[0-9]{1,8})?$")]
 
 
 class Timing(Struct, frozen=True, forbid_unknown_fields=True):
@@ -210,6 +213,13 @@ class Controller(Struct, frozen=True, forbid_unknown_fields=True):
     enabled: bool = True
 
 
+class Billing(Struct, frozen=True, forbid_unknown_fields=True):
+    """How costs are reported."""
+
+    #: The ISO 4217 code of the currency of all prices and budgets, such as EUR. Changing it converts no amounts.
+    currency: Annotated[str, Meta(pattern=r"^[A-Z]{3}$", max_length=3)] = "USD"
+
+
 class Rented(Struct, frozen=True, forbid_unknown_fields=True):
     """The autoscaler's record of a machine that it rents."""
 
@@ -221,6 +231,8 @@ class Rented(Struct, frozen=True, forbid_unknown_fields=True):
     since_ms: Natural = 0
     #: Why the machine is being terminated. Empty while it is still needed.
     ending: Text = ""
+    #: The exact hourly price in currency units, if it is not a whole number of cents.
+    price_per_hour: Annotated[Price | UnsetType, SinceLevel(4)] = UNSET
 
 
 class Machine(Struct, frozen=True, forbid_unknown_fields=True):
@@ -270,6 +282,8 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     rented: Rented | None = None
     #: The hourly cost in cents, including electricity. Null if unknown.
     cents: Annotated[Count | None, SinceLevel(3)] = None
+    #: The hourly cost in currency units, such as 0.384, instead of `cents`. Whole cents are stored in `cents`.
+    price_per_hour: Annotated[Price | UnsetType, SinceLevel(4)] = UNSET
 
 
 class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):

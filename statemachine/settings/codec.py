@@ -11,6 +11,7 @@ from statemachine.feature_levels import NEWEST, minimum_feature_level, struct_ty
 from statemachine.settings.cluster import (
     Artifacts,
     Autoscaling,
+    Billing,
     Controller,
     Host,
     Limits,
@@ -38,9 +39,10 @@ GROUPS: dict[str, type[Struct]] = {
     "rentals": Rentals,
     "schedule": Schedule,
     "project": ProjectVersions,
+    "billing": Billing,
 }
 #: The feature level of each group that was added after level 1.
-GROUP_LEVELS: dict[str, int] = {"machine": 2, "autoscaling": 2, "schedule": 2, "rentals": 3, "project": 3}
+GROUP_LEVELS: dict[str, int] = {"machine": 2, "autoscaling": 2, "schedule": 2, "rentals": 3, "project": 3, "billing": 4}
 #: The groups whose settings can be removed, and the feature level that removal requires.
 REMOVAL_LEVELS: dict[str, int] = {"machine": 2, "controller": 4}
 #: The groups whose settings are named GROUP/KEY.
@@ -144,6 +146,8 @@ def describe_field_conflict(value: Struct) -> str:
             return "every lease in lease_ms must exceed grace_ms by more than 5 s, so that a job can be stopped in time"
     if isinstance(value, Gate) and value.cap_games < value.floor_games:
         return "cap_games must not be below floor_games"
+    if isinstance(value, Machine) and value.price_per_hour and value.cents is not None:
+        return "cents and price_per_hour cannot both be set; remove one of them"
     if isinstance(value, Autoscaling) and value.max_nodes < value.min_nodes:
         return "max_nodes must not be below min_nodes"
     if (

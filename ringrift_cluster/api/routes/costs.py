@@ -1,8 +1,9 @@
-"""Route that reports the fleet's machine time and its cost, by config and node."""
+"""Route that reports the fleet's bill: the cost of its jobs, by config and node, and the cost of idle time."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 
 from fastapi import APIRouter
 
@@ -10,61 +11,105 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.costs import CostQuery, CostRow, CostTable
-from statemachine.accounting import costs
+from ringrift_cluster.monitoring.bill import JobCharge, job_charge, node_bill
+from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
+from statemachine.accounting import costs, prices
 from statemachine.evaluation.elo import best_ranking_per_model, config_results
 from statemachine.schema.models import Cost
 from statemachine.state import State
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
-#: Number of jobs processed in one read of the cluster state.
-JOBS_PER_READ = 500
+#: Number of jobs or nodes processed in one read of the cluster state.
+ROWS_PER_READ = 500
 
 
 @router.get("/costs", dependencies=[READ])
 async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
-    """Get machine time and cost by config and node.
+    """Get the bill of the last `hours` hours, with the cost of jobs and of idle time.
 
-    The report covers jobs that ran in the last `hours` hours. Idle time is not included. `elo` is the rating that each
-    config's champion gained in that period.
+    `bill` is the cost of the machines while they were up. `total` and `rows` are the part that jobs used, and `idle` is
+    the rest. Time is charged at the price that applied at that time. `elo` is the rating that each config's champion
+    gained in the period.
     """
-    period_ms = round(query.hours * 3_600_000)
-    period_ms = min(period_ms, await read_state(call, lambda state: state.retention.work_ms, query))
-    since_ms = call.services.replica.status().clock_ms - period_ms
+    retention_ms, currency, level = await read_state(
+        call, lambda state: (state.retention.work_ms, state.billing.currency, state.cluster.feature_level), query
+    )
+    period_ms = min(round(query.hours * 3_600_000), retention_ms)
+    # Use one end time for all reads, so that jobs and idle time add up to the bill.
+    end_ms = call.services.replica.status().clock_ms
+    since_ms = end_ms - period_ms
 
-    def recent(state: State) -> list[list[str]]:
-        names = [name for name, job in state.jobs.items() if not job.finished_at_ms or job.finished_at_ms > since_ms]
-        return [names[first : first + JOBS_PER_READ] for first in range(0, len(names), JOBS_PER_READ)]
+    def recent_jobs(state: State) -> list[Sequence[str]]:
+        jobs = state.jobs.items()
+        return _chunks([name for name, job in jobs if not job.finished_at_ms or job.finished_at_ms > since_ms])
 
-    def spent(state: State, names: Iterable[str]) -> list[tuple[str, str, Cost]]:
-        jobs = (job for name in names if (job := state.jobs.get(name)) is not None)
-        return [(job.config, job.peer, costs.job_cost(state, job, since_ms)) for job in jobs]
+    def job_charges(state: State, names: Iterable[str]) -> list[JobCharge]:
+        return [job_charge(state, job, since_ms, end_ms) for name in names if (job := state.jobs.get(name)) is not None]
 
-    costs_by_key: dict[tuple[str, str], list[Cost]] = {}
-    for chunk in await read_state_per_key(call, recent, spent, query):
-        for config, node, cost in chunk:
-            costs_by_key.setdefault((config, node), []).append(cost)
+    charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
+    costs_by_key: dict[tuple[str, str], list[Cost]] = defaultdict(list)
+    for chunk in await read_state_per_key(call, recent_jobs, job_charges, query):
+        for charge in chunk:
+            charges_by_node[charge.node].append(charge)
+            costs_by_key[charge.config, charge.node].append(charge.cost)
     rows = [CostRow(*key, len(job_costs), costs.sum_costs(job_costs)) for key, job_costs in costs_by_key.items()]
-    rows.sort(key=lambda row: (-row.cost.cent_ms, -row.cost.machine_ms, row.config, row.node))
+    rows.sort(key=lambda row: (*_highest_first(row.cost), row.config, row.node))
+
+    def node_names(state: State) -> list[Sequence[str]]:
+        return _chunks([*{*state.peers, *state.prices, *charges_by_node}])
+
+    def node_bills(state: State, names: Iterable[str]) -> list[NodeCost]:
+        return [node_bill(state, name, charges_by_node.get(name, ()), since_ms, end_ms) for name in names]
+
+    bills = await read_state_per_key(call, node_names, node_bills, query)
+    nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]
+    nodes.sort(key=lambda node: (*_highest_first(node.bill), node.node))
     return CostTable(
-        period_ms / 3_600_000, costs.sum_costs(row.cost for row in rows), rows, await _elo_gains(call, since_ms)
+        hours=period_ms / 3_600_000,
+        total=costs.sum_costs(row.cost for row in rows),
+        rows=rows if query.rows else [],
+        elo=await _elo_gains(call, since_ms),
+        currency=currency,
+        bill=costs.sum_costs(node.bill for node in nodes),
+        idle=costs.sum_costs(node.idle for node in nodes),
+        nodes=nodes if query.nodes else [],
+        configs=_sum_by_config(rows),
+        historical_prices=level >= prices.LEVEL,
     )
 
 
+def _chunks(names: Sequence[str]) -> list[Sequence[str]]:
+    return [names[first : first + ROWS_PER_READ] for first in range(0, len(names), ROWS_PER_READ)]
+
+
+def _highest_first(cost: Cost) -> tuple[int, int]:
+    return -cost.cent_ms, -cost.machine_ms
+
+
+def _sum_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
+    job_counts = Counter[str]()
+    costs_by_config: dict[str, list[Cost]] = defaultdict(list)
+    for row in rows:
+        job_counts[row.config] += row.jobs
+        costs_by_config[row.config].append(row.cost)
+    sums = (ConfigCost(config, jobs, costs.sum_costs(costs_by_config[config])) for config, jobs in job_counts.items())
+    return sorted(sums, key=lambda row: (*_highest_first(row.cost), row.config))
+
+
 async def _elo_gains(call: RequestContext, since_ms: int) -> dict[str, float]:
-    """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`."""
+    """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`.
+
+    If a config had no rated champion at that time, the gain is measured from its first rated champion.
+    """
     gains = {}
     for results in await read_state_per_key(call, lambda state: sorted(state.index.champions), config_results):
-        rated = {
-            row.model: row for row in best_ranking_per_model(await call.services.ratings.of(results)) if row.anchored
-        }
+        rankings = best_ranking_per_model(await call.services.ratings.of(results))
+        ratings = {row.model: row.elo for row in rankings if row.anchored}
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
         earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]
-        if (
-            earlier_champions
-            and promoted[-1][1] != earlier_champions[-1]
-            and {earlier_champions[-1], promoted[-1][1]} <= rated.keys()
-        ):
-            gains[results.config] = round(rated[promoted[-1][1]].elo - rated[earlier_champions[-1]].elo, 1)
+        candidates = [*earlier_champions[-1:], *(digest for at_ms, digest in promoted if at_ms > since_ms)]
+        rated = [digest for digest in candidates if digest in ratings]
+        if len(rated) > 1 and rated[-1] == candidates[-1]:
+            gains[results.config] = round(ratings[rated[-1]] - ratings[rated[0]], 1)
     return gains

@@ -18,10 +18,11 @@ from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
+from ringrift_cluster.config.prices import normalize_machine_price
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
-from ringrift_cluster.protocol.decoding import decode_setting
+from ringrift_cluster.protocol.decoding import decode_setting, decode_untyped_json
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
 from statemachine import settings as st
@@ -118,7 +119,7 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
-        decoded = decode_setting(name, bytes(body.value).decode())
+        decoded = decode_setting(name, _normalize_value(name, bytes(body.value).decode()))
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
     if reason := await read_state(call, lambda state: setting_names.misspelled_key_message(state, name, decoded)):
@@ -147,6 +148,16 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     return await commit_deduplicated(call, command, body.request_id)
+
+
+def _normalize_value(name: str, text: str) -> str:
+    """Return a setting's JSON with a machine's price in the stored form. Raises ValueError."""
+    if not name.startswith("machine/") or not isinstance(value := decode_untyped_json(text.encode()), dict):
+        return text
+    try:
+        return msgspec.json.encode(normalize_machine_price(value)).decode()
+    except ValueError as error:
+        raise ValueError(f"setting {name}: {error}") from None
 
 
 @router.post("/settings/remove", dependencies=[ADMIN])

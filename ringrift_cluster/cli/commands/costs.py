@@ -1,8 +1,8 @@
-"""The `cost` command: the cost of the fleet's machine time and the Elo gained from it."""
+"""The `cost` command: the fleet's bill, and the Elo gained for it."""
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter
 from collections.abc import Iterable
 from typing import Annotated
 
@@ -10,15 +10,19 @@ from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.format import Quantity, format_duration
-from ringrift_cluster.cli.render.lineage import describe_machine_cost, format_cents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
+from statemachine.schema.models import Cost
+
+HOUR_MS = 3_600_000
+#: Maximum number of machines without a price that are listed by name.
+MAX_LISTED_UNPRICED = 5
 
 
 def cost(
     call: CliContext, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
 ) -> None:
-    """Show recent job costs by game config and machine. Also shows the cost per Elo point."""
+    """Show the recent bill: jobs, idle time and cost per Elo point."""
     call.emit(
         call.client.costs(CostQuery(hours=hours)),
         lambda value: _format_cost_report(value, call.client.status().branches),
@@ -26,23 +30,52 @@ def cost(
 
 
 def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printable]:
-    yield f"the last {format_duration(value.hours * 3_600_000)}: {describe_machine_cost(value.total)}"
+    yield f"the last {format_duration(value.hours * HOUR_MS)}: {_summarize_bill(value)}"
+    job_rows = [
+        (config_label(row.config, branches) or "(no config)", row.node, row.jobs, row.cost)
+        for row in group_under_parents(value.rows, lambda row: row.config, branches)
+    ]
+    idle_rows = [("(idle)", node.node, "", node.idle) for node in value.nodes if node.idle.machine_ms]
     yield Table(
-        ["config", "node", "jobs", "machine time", "cents"],
+        ["config", "node", "jobs", "machine time", value.currency],
         (
-            [
-                config_label(row.config, branches),
-                row.node,
-                row.jobs,
-                format_duration(row.cost.machine_ms),
-                Quantity(format_cents(row.cost)),
-            ]
-            for row in group_under_parents(value.rows, lambda row: row.config, branches)
+            [config, node, jobs, format_duration(amount.machine_ms), _format_cost(amount)]
+            for config, node, jobs, amount in (*job_rows, *idle_rows)
         ),
     )
-    spent: dict[str, int] = defaultdict(int)
+    spent = Counter[str]()
     for row in value.rows:
         spent[row.config] += row.cost.cent_ms
     for config, elo in group_under_parents(value.elo.items(), lambda row: row[0], branches):
-        unit_cost = f", {spent[config] / 3_600_000 / elo:.2g} cents per point" if elo > 0 and spent[config] else ""
+        has_unit_cost = elo > 0 and spent[config]
+        unit_cost = f", {_format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
         yield f"{config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
+    if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
+        more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
+        yield (
+            f"no price is set for {', '.join(unpriced[:MAX_LISTED_UNPRICED])}{more}; "
+            f"run `ringrift-node settings change machine/{unpriced[0]} price_per_hour=PRICE`"
+        )
+    if not value.historical_prices and _format_cost(value.total):
+        yield "current prices are applied to the whole period; the price history requires feature level 4"
+
+
+def _summarize_bill(value: CostTable) -> str:
+    if value.bill is None or value.idle is None:
+        return f"jobs used {format_duration(value.total.machine_ms)}; this node's release does not report idle time"
+    if not _format_cost(value.bill):
+        return f"jobs {format_duration(value.total.machine_ms)}, idle {format_duration(value.idle.machine_ms)}"
+    bill, jobs, idle = (_format_money(amount.cent_ms) for amount in (value.bill, value.total, value.idle))
+    return f"{bill} {value.currency} (jobs {jobs}, idle {idle})"
+
+
+def _format_cost(amount: Cost) -> Quantity:
+    """Format a cost in currency units, or return an empty string if no price is known."""
+    return Quantity("" if amount.unpriced_ms >= amount.machine_ms else _format_money(amount.cent_ms))
+
+
+def _format_money(cent_ms: float) -> str:
+    """Format an amount in currency units, with more than two decimal places only if it is below 0.1."""
+    amount = cent_ms / HOUR_MS / 100
+    places = next((places for places in range(2, 7) if amount >= 10 ** (1 - places)), 2)
+    return f"{amount:,.{places}f}"

@@ -16,11 +16,13 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
 from ringrift_cluster.config import settings_profiles
+from ringrift_cluster.config.prices import PRICE_FIELDS
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.errors import UNDECODABLE
 from statemachine.replica import Consistency
+from statemachine.settings import Machine
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 
@@ -99,10 +101,14 @@ def change(
     by: By = "cli",
 ) -> None:
     """Change individual fields of a cluster setting."""
-    current = call.client.setting(setting_storage_key(name), View(consistency=Consistency.LINEARIZABLE))
+    current = _read_setting_to_change(call.client, setting_storage_key(name))
     value = msgspec.json.decode(bytes(current.value))
     for text in fields:
         path, new_value = name_and_value(text, "the field")
+        if current.name.startswith("machine/") and path in PRICE_FIELDS:
+            # The cluster parses the price. A new price replaces the old one, whichever field holds it.
+            value |= dict.fromkeys(PRICE_FIELDS) | {path: None if new_value == "null" else new_value}
+            continue
         template_name = setting_fields.template_for_new_parameter(path, value)
         template = _read_job_template(call.client, template_name) if template_name else None
         if template is not None and (problem := setting_fields.unused_parameter_error(path, template_name, template)):
@@ -113,6 +119,18 @@ def change(
             raise fail(f"{error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
     call.emit(outcome, outcome_renderer(f"changed {name}: {', '.join(fields)}"))
+
+
+def _read_setting_to_change(client: Client, name: str) -> SettingView:
+    """Return a setting. A node that is not in the machine inventory yet has an empty one. Raises NotFound."""
+    view = View(consistency=Consistency.LINEARIZABLE)
+    try:
+        return client.setting(name, view)
+    except NotFound:
+        if not name.startswith("machine/"):
+            raise
+    client.peer(name.removeprefix("machine/"), view)
+    return SettingView(name, msgspec.Raw(msgspec.json.encode(Machine())), 0, "", 0)
 
 
 @app.command("remove")

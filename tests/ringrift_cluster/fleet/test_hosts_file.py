@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 
 from executors.text.files import InvalidTextError
-from ringrift_cluster.fleet import hosts_file
+from ringrift_cluster.fleet import hosts_file, inventory
 from ringrift_cluster.fleet.hosts_file import InvalidHostsFile
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
 from tests.support.messages import mentions, raises_with
@@ -191,11 +191,17 @@ def test_missing_users_and_addresses_are_remarked_and_no_fault():
     assert mentions(second, "b ssh_host")
 
 
-@pytest.mark.parametrize(
-    ("written", "cents"), [("0.35", 35), ("0,35", 35), ("$1.10", 110), ("0.001", 1), ("0", 0), ("null", None)]
-)
+@pytest.mark.parametrize(("written", "cents"), [("0.35", 35), ("0,35", 35), ("$1.10", 110), ("0", 0), ("null", None)])
 def test_a_price_is_read_as_people_write_it(written, cents):
     assert host(f"price_per_hour: '{written}'").machines["a"].cents == cents
+
+
+def test_a_fraction_of_a_cent_is_exact_from_level_4_and_rounded_up_below():
+    machine = host("price_per_hour: 0.0042").machines["a"]
+    assert (machine.cents, machine.price_per_hour) == (None, "0.0042")
+    assert inventory.restrict_to_feature_level(machine, 4) == machine
+    rounded = inventory.restrict_to_feature_level(machine, 3)
+    assert (rounded.cents, bool(rounded.price_per_hour)) == (1, False)
 
 
 @pytest.mark.parametrize("written", ["-1", "cheap", "nan"])

@@ -91,7 +91,8 @@ def import_(
     ignored = [IgnoredField(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
-        remarks.append(f"feature level {level} does not support prices or jump hosts; import the file again at level 3")
+        unsupported = "prices or jump hosts" if level < 3 else "fractions of a cent, so prices were rounded up"
+        remarks.append(f"feature level {level} does not support {unsupported}; import the file again after upgrading")
     save_inventory(call, call.client.fleet())
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),

@@ -50,3 +50,45 @@ async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient,
         champion = replica.machine.state.index.champions[CONFIG]
         replica.run(PromoteModel(CONFIG, model, champion, Evidence("operator", note="better")))
     assert (await client.get("/costs?hours=0.05")).json()["elo"][CONFIG] > 0
+    assert (await client.get("/costs")).json()["elo"][CONFIG] > 0, "the cluster is younger than the period"
+
+
+async def test_the_bill_is_job_cost_plus_idle_time_at_the_prices_of_the_time(
+    client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
+    state = replica.machine.state
+    for number, price in enumerate((100, 38.4)):
+        assert (await client.put("/settings/machine/gpu-1", json={"value": {"cents": price}})).is_success
+        replica.run(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
+        replica.run(PlaceWork(f"x-{number}", "gpu-1", state.peers["gpu-1"].incarnation))
+        replica.tick(9_000)
+    await client.put("/settings/billing", json={"value": {"currency": "EUR"}})
+    report = (await client.get("/costs?hours=0.005")).json()
+    assert report["bill"]["cent_ms"] == 900_000 + 345_600 == report["total"]["cent_ms"] + report["idle"]["cent_ms"]
+    assert report["idle"]["cent_ms"] > 0
+    assert (report["currency"], report["nodes"][0]["cents_per_hour"]) == ("EUR", 38.4)
+    summary = (await client.get("/costs?hours=0.005&rows=false&nodes=false")).json()
+    assert summary == {**report, "rows": [], "nodes": []}
+    assert sum(row["jobs"] for row in summary["configs"]) == sum(row["jobs"] for row in report["rows"])
+
+
+@pytest.mark.parametrize(
+    ("given", "stored"),
+    [
+        ({"price_per_hour": 0.0042}, (None, "0.0042")),
+        ({"price_per_hour": "$1,10", "cents": None}, (110, None)),
+        ({"cents": "38.4"}, (None, "0.384")),
+        ({"cents": 1, "price_per_hour": 1}, None),
+        ({"cents": -0.5}, None),
+        ({"price_per_hour": 1e300}, None),
+        ({"price_per_hour": [1]}, None),
+    ],
+)
+async def test_a_price_is_stored_exactly_or_refused(
+    client: httpx.AsyncClient, given: dict[str, object], stored: tuple[int | None, str | None] | None
+) -> None:
+    response = await client.put("/settings/machine/gpu-1", json={"value": given})
+    assert response.status_code == (200 if stored else 400)
+    if stored:
+        value = (await client.get("/settings/machine/gpu-1")).json()["value"]
+        assert (value["cents"], value.get("price_per_hour")) == stored

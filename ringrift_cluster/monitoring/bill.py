@@ -1,0 +1,71 @@
+"""Computes a machine's bill from its uptime, and the part of the bill that no job used."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ringrift_cluster.protocol.costs import NodeCost
+from statemachine.accounting import costs, prices
+from statemachine.schema.jobs import Job
+from statemachine.schema.models import Cost
+from statemachine.state import State
+
+
+class JobCharge(NamedTuple):
+    config: str
+    node: str
+    cost: Cost
+    #: The job's use of the machine, with `machine_ms` as GPU time or, on a machine without GPUs, as CPU slot time.
+    used: Cost
+    #: The part of `used` that precedes the machine's recorded uptime, which the bill would otherwise omit.
+    unmetered: Cost
+
+
+def job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
+    """Return the cost of a job within a time range."""
+    cost = costs.job_cost(state, job, since_ms, end_ms)
+    periods = prices.price_periods(state, job.peer)
+    if not periods:
+        return JobCharge(job.config, job.peer, cost, cost, cost)
+    first = periods[0]
+    has_gpus = any(period.gpus for period in periods)
+    # `Cost.machine_ms` counts the run time of a job without a GPU once, however many slots the job uses.
+    units = int(bool(job.gpus)) if has_gpus else max(job.needs.cpu_slots, 1)
+    unmetered = costs.job_cost(state, job, since_ms, first.since_ms) if job.granted_at_ms < first.since_ms else Cost()
+    return JobCharge(job.config, job.peer, cost, _scale_time(cost, units), _scale_time(unmetered, units))
+
+
+def _scale_time(cost: Cost, units: int) -> Cost:
+    return cost if units == 1 else Cost(cost.machine_ms * units, cost.cent_ms, cost.unpriced_ms * units)
+
+
+def node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: int, end_ms: int) -> NodeCost:
+    """Return a machine's bill within a time range. `charges` are those of its jobs in the same range."""
+    bill = costs.sum_costs([_uptime_cost(state, name, since_ms, end_ms), *(charge.unmetered for charge in charges)])
+    used = costs.sum_costs(charge.used for charge in charges)
+    # Jobs that share a GPU can be charged more than the GPU costs, because a job's share is fixed when it starts.
+    idle = Cost(
+        max(bill.machine_ms - used.machine_ms, 0),
+        max(bill.cent_ms - used.cent_ms, 0),
+        max(bill.unpriced_ms - used.unpriced_ms, 0),
+    )
+    microcents = prices.current_microcents(state, name)
+    return NodeCost(name, bill, idle, None if microcents is None else microcents / prices.MICROCENTS_PER_CENT)
+
+
+def _uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:
+    periods = prices.price_periods(state, name)
+    if not periods:
+        return Cost()
+    parts = []
+    for period, duration_ms in prices.overlapping_periods(periods, max(since_ms, periods[0].since_ms), end_ms):
+        if not period.billed:
+            continue
+        machine_ms = duration_ms * (period.gpus or period.cpu_slots)
+        if period.microcents is None:
+            parts.append(Cost(machine_ms, unpriced_ms=machine_ms))
+        else:
+            # A machine that accepts no jobs, such as a dedicated voter, counts as one idle slot if it has a price.
+            parts.append(Cost(machine_ms or duration_ms, period.microcents * duration_ms // prices.MICROCENTS_PER_CENT))
+    return costs.sum_costs(parts)

@@ -1,0 +1,141 @@
+"""The hourly prices of machines, and the history of those prices and of the machines' uptime.
+
+A machine's price comes from its provider or, if it is not rented, from the setting machine/NAME. Prices are integers,
+in millionths of a cent. A new price applies from the time of the change, and also to any earlier time without a price.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from fractions import Fraction
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.prices import PriceHistory, PricePeriod
+from statemachine.settings import Machine, Rental, Rentals
+from statemachine.settings import codec as settings_codec
+from statemachine.state import State, Txn
+
+#: The feature level from which the history is recorded and prices can be fractions of a cent.
+LEVEL = 4
+MICROCENTS_PER_CENT = 1_000_000
+#: Upper bound that keeps a price within the wire format's integer range.
+MAX_MICROCENTS = 2**62
+#: Maximum number of periods per machine. The oldest are dropped first.
+MAX_PERIODS = 1_000
+
+_START = attrgetter("since_ms")
+
+
+def parse_microcents(price_per_hour: str) -> int:
+    """Convert a decimal price in currency units, such as `0.384`, to millionths of a cent."""
+    return int(Fraction(price_per_hour) * 100 * MICROCENTS_PER_CENT)
+
+
+def machine_microcents(machine: Machine | None, rental: Rental | None) -> int | None:
+    """Return a machine's hourly price in millionths of a cent, or None if the price is unknown."""
+    source = machine.rented or machine if machine is not None else None
+    # The rental record has whole cents. It differs from the launch price if the provider has raised the price.
+    if rental is not None and not (machine and machine.rented and machine.rented.cents == rental.cents):
+        cents: int | None = rental.cents
+    elif source is not None and source.price_per_hour:
+        return parse_microcents(source.price_per_hour)
+    else:
+        cents = source.cents if source is not None else None
+    return None if cents is None else min(cents * MICROCENTS_PER_CENT, MAX_MICROCENTS)
+
+
+def current_microcents(state: State, name: str) -> int | None:
+    """Return a machine's current hourly price in millionths of a cent, or None if the price is unknown."""
+    return machine_microcents(state.machines().get(name), state.rentals.machines.get(name))
+
+
+def price_periods(state: State, name: str) -> tuple[PricePeriod, ...]:
+    """Return a machine's periods. Without a history, assume the current price since its node joined."""
+    if (history := state.prices.get(name)) is not None:
+        return history.periods
+    peer = state.peers.get(name)
+    if peer is None:
+        return ()
+    facts = peer.facts
+    uptime = PricePeriod(peer.joined_at_ms, current_microcents(state, name), True, len(facts.gpus), facts.cpu_slots)
+    if peer.status is PeerStatus.DEAD:
+        return uptime, replace(uptime, since_ms=peer.heard_at_ms, billed=False)
+    return (uptime,)
+
+
+def overlapping_periods(
+    periods: tuple[PricePeriod, ...], start_ms: int, end_ms: int
+) -> Iterator[tuple[PricePeriod, int]]:
+    """Yield each period within a time range, with its duration there. The first period extends back to `start_ms`."""
+    index = max(bisect_right(periods, start_ms, key=_START) - 1, 0)
+    while start_ms < end_ms:
+        until_ms = min(periods[index + 1].since_ms, end_ms) if index + 1 < len(periods) else end_ms
+        yield periods[index], until_ms - start_ms
+        start_ms, index = until_ms, index + 1
+
+
+def start_histories(txn: Txn) -> None:
+    """Start the history of every machine when the cluster reaches `LEVEL`."""
+    for name in sorted(txn.peers.rows):
+        txn.prices.put(name, PriceHistory(name, price_periods(txn.state, name)))
+    for name in sorted(txn.state.rentals.machines):
+        record_node_change(txn, name)
+
+
+def record_node_change(txn: Txn, name: str) -> None:
+    """Update a machine's history after its node has joined, died, recovered or changed its size."""
+    if txn.cluster.feature_level >= LEVEL:
+        _record_period(txn, name, txn.state.machines().get(name), txn.state.rentals.machines.get(name))
+
+
+def record_setting_change(txn: Txn, name: str, value: str) -> None:
+    """Update the histories that a setting affects. `value` is empty if the setting is removed.
+
+    The new value is decoded here, because it takes effect in the state only when the transaction commits.
+    """
+    group, _, key = name.partition("/")
+    if txn.cluster.feature_level < LEVEL or group not in ("machine", "rentals"):
+        return
+    state, decoded = txn.state, settings_codec.decode(name, value) if value else None
+    if isinstance(decoded, Rentals):
+        for machine in sorted(decoded.machines.keys() | state.rentals.machines.keys()):
+            _record_period(txn, machine, state.machines().get(machine), decoded.machines.get(machine))
+    else:
+        _record_period(txn, key, decoded if isinstance(decoded, Machine) else None, state.rentals.machines.get(key))
+
+
+def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental | None) -> None:
+    """Append a period to a machine's history if its price, size or uptime status has changed."""
+    history = txn.prices.get(name)
+    periods = history.periods if history is not None else ()
+    period = _current_period(txn.now_ms, txn.peers.get(name), machine, rental)
+    if not periods and not period.billed:
+        return
+    if periods and period == replace(periods[-1], since_ms=txn.now_ms):
+        return
+    oldest_ms = txn.now_ms - txn.state.retention.work_ms
+    if history is None:
+        _delete_expired_histories(txn, oldest_ms)
+    first_retained = max(bisect_right(periods, oldest_ms, key=_START) - 1, len(periods) + 1 - MAX_PERIODS, 0)
+    retained = (
+        replace(earlier, microcents=period.microcents) if earlier.microcents is None else earlier
+        for earlier in periods[first_retained:]
+    )
+    txn.prices.put(name, PriceHistory(name, (*retained, period)))
+
+
+def _current_period(now_ms: int, peer: Peer | None, machine: Machine | None, rental: Rental | None) -> PricePeriod:
+    billed = (peer is not None and peer.status is not PeerStatus.DEAD) or (rental is not None and not rental.gone)
+    gpus, cpu_slots = (len(peer.facts.gpus), peer.facts.cpu_slots) if peer is not None else (0, 0)
+    return PricePeriod(now_ms, machine_microcents(machine, rental), billed, gpus, cpu_slots)
+
+
+def _delete_expired_histories(txn: Txn, oldest_ms: int) -> None:
+    """Delete the histories of machines that have been down for longer than their jobs are retained."""
+    last_periods = ((name, history.periods[-1]) for name, history in txn.prices.rows.items())
+    for name in sorted(name for name, last in last_periods if not last.billed and last.since_ms < oldest_ms):
+        txn.prices.delete(name)

@@ -1,0 +1,102 @@
+"""The price and uptime history of machines."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine import settings as st
+from statemachine.accounting import costs, prices
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.peers import RemovePeer
+from statemachine.schema.models import Cost
+from statemachine.settings import codec as settings_codec
+from statemachine.types import Needs
+from tests.statemachine.accounting.test_costs import machine
+from tests.support.state_machine import bound, completed, given, item, node, setting, started
+
+MINUTE = 60_000
+
+
+def running_job(*steps, level=4):
+    job_steps = (item("w", needs=Needs()), bound("w", "a"), started("w"))
+    return given(RaiseFeatureLevel(level), node("a", slots=1), *steps, *job_steps)
+
+
+def job_cost(cluster):
+    return costs.job_cost(cluster.state, cluster.job("w"))
+
+
+def billed_flags(cluster, name="a"):
+    return [period.billed for period in cluster.state.prices[name].periods]
+
+
+def test_each_part_of_a_job_keeps_the_price_of_its_time():
+    cluster = running_job(machine(cents=10))
+    cluster.after(MINUTE, beating=("a",)).do(machine(price_per_hour="0.384"))
+    cluster.after(MINUTE, beating=("a",)).do(completed("w"))
+    expected = Cost(2 * MINUTE, 10 * MINUTE + 384 * MINUTE // 10)
+    assert job_cost(cluster) == expected
+    cluster.do(machine(cents=10_000))
+    cluster.after(10 * MINUTE).do(RemovePeer("a"), ChangeSetting("machine/a", ""))
+    assert job_cost(cluster) == expected
+
+
+def test_the_first_price_also_applies_to_earlier_time():
+    cluster = running_job()
+    cluster.after(MINUTE, beating=("a",)).do(completed("w"))
+    assert job_cost(cluster) == Cost(MINUTE, 0, MINUTE)
+    cluster.do(machine(cents=7), machine(cents=70))
+    assert job_cost(cluster) == Cost(MINUTE, 7 * MINUTE)
+
+
+def test_the_history_starts_at_level_4_with_the_current_price():
+    rentals = setting("rentals", st.Rentals({"booting": st.Rental("l4", 12, 0)}))
+    cluster = running_job(node("dead"), machine(cents=7), rentals, level=3)
+    cluster.after(10 * MINUTE, beating=("a",)).do(completed("w"))
+    assert not cluster.state.prices
+    cluster.do(RaiseFeatureLevel(4), machine(cents=70))
+    assert job_cost(cluster) == Cost(10 * MINUTE, 70 * MINUTE)
+    assert (billed_flags(cluster, "dead"), billed_flags(cluster, "booting")) == ([True, False], [True])
+
+
+def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
+    cluster = given(RaiseFeatureLevel(4), machine(cents=1), machine("absent", cents=1), node("a"), node("a"))
+    cluster.after(10 * MINUTE)
+    cluster.after(MINUTE, beating=("a",))
+    assert billed_flags(cluster) == [True, False, True]
+    cluster.do(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
+    cluster.after(10 * MINUTE)
+    assert billed_flags(cluster) == [True, False, True]
+    cluster.do(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0, gone=True)})))
+    assert billed_flags(cluster) == [True, False, True, False]
+    assert list(cluster.state.prices) == ["a"]
+
+
+@pytest.mark.parametrize(("rental_cents", "microcents"), [(1, 420_000), (2, 2_000_000)])
+def test_a_rented_machine_has_its_exact_price_until_the_provider_raises_it(rental_cents, microcents):
+    rented = st.Machine(rented=st.Rented("t", 1, price_per_hour="0.0042"))
+    assert prices.machine_microcents(rented, st.Rental("t", rental_cents, 0)) == microcents
+
+
+def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypatch):
+    retention = setting("retention", st.Retention(work_ms=MINUTE))
+    cluster = given(RaiseFeatureLevel(4), retention, node("a"), node("gone"), machine(cents=1), machine(cents=2))
+    cluster.after(10 * MINUTE, beating=("a",)).do(node("new"), machine(cents=3))
+    assert sorted(cluster.state.prices) == ["a", "new"]
+    assert [period.microcents for period in cluster.state.prices["a"].periods] == [2_000_000, 3_000_000]
+    monkeypatch.setattr(prices, "MAX_PERIODS", 2)
+    cluster.do(machine(cents=4))
+    assert [period.microcents for period in cluster.state.prices["a"].periods] == [3_000_000, 4_000_000]
+
+
+@pytest.mark.parametrize(
+    ("value", "level"),
+    [('{"price_per_hour":"0.5"}', 3), ('{"price_per_hour":"1e3"}', 4), ('{"price_per_hour":"0.5","cents":1}', 4)],
+)
+def test_an_invalid_price_is_refused(value, level):
+    with pytest.raises(ValueError, match="price_per_hour"):
+        settings_codec.decode("machine/a", value, level)
+
+
+def test_the_currency_is_a_setting():
+    assert given(RaiseFeatureLevel(4), setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
