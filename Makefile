@@ -205,6 +205,13 @@ $(VENV)/axe/package/axe.min.js:
 learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates
 	$(LONG_TESTS)
 
+openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generate a client with openapi-python-client and use it against a node
+	$(LONG_TESTS)
+
+.venv-openapi/bin/openapi-python-client:
+	$(PYTHON) -m venv .venv-openapi
+	.venv-openapi/bin/python -m pip install --quiet --disable-pip-version-check 'openapi-python-client>=0.29,<1'
+
 openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to an hour (ARGS="othello --minutes 5" learns one)
 	$(LONG_TESTS)
 	$(BIN)/python -m tests.bench.openspiel $(ARGS)

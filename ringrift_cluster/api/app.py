@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
@@ -11,11 +12,13 @@ from pkgutil import iter_modules
 import msgspec
 from fastapi import APIRouter, Response
 from fastapi.openapi.utils import get_openapi
+from starlette.responses import RedirectResponse
 from starlette.types import Message, Receive, Scope, Send
 
-from ringrift_cluster.api import openapi
+from ringrift_cluster.api import openapi, reference_page
 from ringrift_cluster.api import routes as route_files
 from ringrift_cluster.api.call import RequestContext, route_name
+from ringrift_cluster.api.compression import negotiated_response
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import cluster_response_headers, exception_to_problem, problem_response
@@ -107,9 +110,31 @@ def openapi_document_json(version: str) -> bytes:
 @document_router.get("/openapi.json", dependencies=[READ])
 async def show_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
-    return Response(
-        await asyncio.to_thread(openapi_document_json, call.services.process.version), media_type="application/json"
-    )
+    document = await asyncio.to_thread(openapi_document_json, call.services.process.version)
+    return await negotiated_response(call, document, "application/json")
+
+
+@cache
+def _reference_html(version: str) -> bytes:
+    return reference_page.render_reference_page(msgspec.json.decode(openapi_document_json(version))).encode()
+
+
+#: Keeps concurrent first requests, which need no token, from each building the page.
+_reference_builder = ThreadPoolExecutor(1, "api-reference")
+
+
+@document_router.get("/docs")
+async def show_reference(call: CurrentCall) -> Response:
+    """Serve the API reference. It needs no token, because a browser sends none and the page has no cluster data."""
+    page = await asyncio.wrap_future(_reference_builder.submit(_reference_html, call.services.process.version))
+    response = await negotiated_response(call, page, "text/html")
+    response.headers["content-security-policy"] = reference_page.CONTENT_SECURITY_POLICY
+    return response
+
+
+@document_router.get("/redoc")
+async def redirect_to_reference(call: CurrentCall) -> Response:
+    return RedirectResponse("docs")
 
 
 class Api:
@@ -190,7 +215,7 @@ class Api:
             raise Problem(
                 "method_not_allowed", f"{path} does not support {method}; allowed methods: {allow}", {"allow": allow}
             )
-        raise Problem(Code.NOT_FOUND, f"unknown path {path!r}; see /openapi.json for the available paths")
+        raise Problem(Code.NOT_FOUND, f"unknown path {path!r}; see /docs or /openapi.json for the available paths")
 
     def _get_route_metrics(self, route: str) -> RouteMetrics:
         meters = self._services.load.meters

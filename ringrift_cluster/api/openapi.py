@@ -29,6 +29,10 @@ Responses = dict[int | str, dict[str, Any]]
 
 _REF = "#/components/schemas/{name}"
 _PROBLEM = {problems.MEDIA_TYPE: {"schema": {"$ref": _REF.format(name=ProblemDocument.__name__)}}}
+_MEDIA_SCHEMAS = {
+    JSON: {"type": "object"},
+    **{f"application/{name}": {"type": "string", "format": "binary"} for name in ("octet-stream", "msgpack", "zip")},
+}
 _HEADERS = {
     "Ringrift-Index": {
         "description": "The applied Raft log index at which the response was computed.",
@@ -52,7 +56,7 @@ def declare_response_media(media: dict[str, str], *codes: str, statuses: Sequenc
     `codes` are the error codes of the route.
     """
     content = {
-        name: {"schema": {"type": "object" if name == JSON else "string", "description": text}}
+        name: {"schema": {**_MEDIA_SCHEMAS.get(name, {"type": "string"}), "description": text}}
         for name, text in media.items()
     }
     return {**refuses(*codes), **{status: {"content": content} for status in statuses}}
@@ -88,8 +92,19 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
     for kind in {route.query for route in documented_routes if route.query is not None}:
         # The query Struct's fields are listed as parameters, so nothing refers to its schema.
         del components[_component_name(schemas[kind])]
+    _simplify_tuple_schemas(components)
     document["components"]["schemas"] = components
     return document
+
+
+def _simplify_tuple_schemas(schema: Any) -> None:
+    """Remove `"items": false` from tuple schemas, which client generators reject. `maxItems` has the same effect."""
+    if isinstance(schema, dict):
+        if schema.get("items") is False:
+            del schema["items"]
+        schema = list(schema.values())
+    for child in schema if isinstance(schema, list) else ():
+        _simplify_tuple_schemas(child)
 
 
 def body_example(route: ApiRoute) -> Any:

@@ -33,6 +33,7 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import StreamingResponse
 from starlette.types import Send
 
+from ringrift_cluster.api import compression
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import STREAM, reserve_stream_slot, unsupported_dependencies
 from ringrift_cluster.api.examples import EXAMPLES
@@ -228,8 +229,12 @@ class ApiRoute(APIRoute):
                 await result(scope, call.receive, send)
                 return
         body = _encode(result)
-        headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]
         status = call.status or self.status_code or 200
+        if len(body) >= compression.MIN_BYTES:
+            response = await compression.negotiated_response(call, body, "application/json", status)
+            await response(scope, call.receive, send)
+            return
+        headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]
         await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": body})
 

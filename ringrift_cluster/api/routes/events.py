@@ -16,6 +16,7 @@ from fastapi import APIRouter
 from msgspec import Meta, Struct, structs
 from starlette.responses import StreamingResponse
 
+from ringrift_cluster.api.compression import negotiated_stream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import level_required_message
@@ -65,8 +66,8 @@ async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
     index, tables, status = await _copy_tables(call.services, query.table)
     call.index = index
-    return StreamingResponse(
-        _encode_dump(index, tables, status, call.services.process.exposure), media_type="application/json"
+    return negotiated_stream(
+        call, _encode_dump(index, tables, status, call.services.process.exposure), "application/json"
     )
 
 
@@ -120,6 +121,8 @@ NDJSON = "application/x-ndjson"
 SSE = "text/event-stream"
 #: Maximum number of events read from the state at a time.
 PAGE = 500
+#: A list of fewer events is too small to be worth compressing.
+MIN_COMPRESSED_EVENTS = 50
 #: Interval between keepalive messages on a stream. A stream also checks for node shutdown at least once per second.
 KEEPALIVE_S = 15.0
 #: Minimum interval between polls for new events, which limits wakeups on a busy cluster.
@@ -223,6 +226,8 @@ async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingRespon
     first = await services.replica.read(lambda state: read_first_event_page(state, query, event_filter, since))
     stream = event_stream(services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse)
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+    if not length_s and min(len(first.value.events), query.limit) >= MIN_COMPRESSED_EVENTS:
+        return negotiated_stream(call, stream, NDJSON, headers)
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
 
 

@@ -23,6 +23,7 @@ from executors.machine.gpu.nvml import GpuReading
 from executors.machine.host import DiskSpace
 from executors.text import numbers
 from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.compression import negotiated_response
 from ringrift_cluster.api.context import LATENCY_BUCKETS_S, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
@@ -319,7 +320,7 @@ async def metrics(call: CurrentCall) -> Response:
         *request_metrics(services),
     )
     registry.register(ScrapeCollector(families))
-    return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
+    return await negotiated_response(call, generate_latest(registry), CONTENT_TYPE_LATEST)
 
 
 async def _state_metrics(call: RequestContext) -> tuple[Metric, ...]:

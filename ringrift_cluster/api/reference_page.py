@@ -1,0 +1,162 @@
+"""Renders the OpenAPI document as one HTML page, which needs no scripts and no other files."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from html import escape
+from typing import Any
+
+Json = Mapping[str, Any]
+
+STYLE = """
+:root { color-scheme: light dark; --line: #c8ccd2; --shade: #f3f4f6; --link: #0b57d0 }
+@media (prefers-color-scheme: dark) { :root { --line: #4a4f57; --shade: #22252a; --link: #8ab4f8 } }
+body { font: 16px/1.5 system-ui, sans-serif; max-width: 62rem; margin: auto; padding: 1rem; overflow-wrap: anywhere }
+a { color: var(--link) }
+code, pre { font: 0.9em ui-monospace, monospace }
+pre { background: var(--shade); padding: 0.75rem; white-space: pre-wrap }
+nav ul { columns: 9rem; list-style: none; padding: 0 }
+nav li { padding: 0.15rem 0 }
+h2 { margin-top: 2.5rem }
+h3 { font-size: 1rem; margin-bottom: 0.25rem }
+details { border: 1px solid var(--line); border-radius: 4px; margin: 0.4rem 0 }
+details > div { padding: 0 0.75rem 0.75rem }
+summary { background: var(--shade); padding: 0.4rem 0.75rem; cursor: pointer }
+summary code { font-weight: bold; margin-right: 0.5rem }
+dl { display: grid; grid-template-columns: fit-content(40%) 1fr; margin: 0 }
+dt, dd { border-top: 1px solid var(--line); margin: 0; padding: 0.25rem 0.75rem 0.25rem 0 }
+"""
+_STYLE_DIGEST = base64.b64encode(hashlib.sha256(STYLE.encode()).digest()).decode()
+CONTENT_SECURITY_POLICY = f"default-src 'none'; style-src 'sha256-{_STYLE_DIGEST}'; frame-ancestors 'none'"
+#: The JSON Schema keywords that are shown after a field's type, and their labels.
+CONSTRAINTS = {"default": "default", "minimum": "at least", "exclusiveMinimum": "above", "maximum": "at most"}
+#: Larger maximums only reflect the width of an integer.
+MAX_SHOWN_LIMIT = 10**9
+
+
+def render_reference_page(document: Json) -> str:
+    """Return the page, with the operations grouped by tag and followed by the schemas."""
+    operations = [
+        (method.upper(), path, operation)
+        for path, methods in document["paths"].items()
+        for method, operation in methods.items()
+    ]
+    tags = sorted(document["tags"], key=lambda tag: tag["name"])
+    title = f"{escape(document['info']['title'])} REST API"
+    links = "".join(f'<li><a href="#{name}">{name}</a></li>' for name in (*(tag["name"] for tag in tags), "schemas"))
+    parts = [
+        '<!doctype html><html lang="en"><meta charset="utf-8">',
+        f'<meta name="viewport" content="width=device-width, initial-scale=1"><title>{title}</title>',
+        f"<style>{STYLE}</style><header><h1>{title}</h1>{_paragraphs(document['info']['description'])}",
+        "<p>In the examples, <code>$API</code> is the URL of a node. If authentication is enabled, add ",
+        '<code>-H "Authorization: Bearer $TOKEN"</code>. See also the <a href="openapi.json">OpenAPI document</a> ',
+        f'and the <a href="./">dashboard</a>.</p></header><nav><ul>{links}</ul></nav><main>',
+    ]
+    for tag in tags:
+        parts.append(f'<h2 id="{tag["name"]}">{tag["name"]}</h2>{_paragraphs(tag["description"])}')
+        parts += (_operation(*entry) for entry in operations if tag["name"] in entry[2]["tags"][:1])
+    parts.append('<h2 id="schemas">schemas</h2>')
+    for name, schema in sorted(document["components"]["schemas"].items()):
+        content = _paragraphs(schema.get("description", "")) + (_fields(schema) or f"<p>{_type(schema)}</p>")
+        parts.append(_disclosure(f"schema-{name}", f"<code>{escape(name)}</code>", content))
+    return "\n".join([*parts, "</main></html>"])
+
+
+def _disclosure(anchor: str, summary: str, content: str) -> str:
+    # Browsers open a closed element when a link targets its content.
+    return f'<details><summary>{summary}</summary><div id="{escape(anchor)}">{content}</div></details>'
+
+
+def _operation(method: str, path: str, operation: Json) -> str:
+    parts = [_paragraphs(operation["description"])]
+    if parameters := operation["parameters"]:
+        rows = (_field(entry["name"], entry["schema"], required=entry["required"]) for entry in parameters)
+        parts.append(f"<h3>Parameters</h3>{_definitions(rows)}")
+    body = operation.get("requestBody", {}).get("content", {})
+    if body:
+        parts.append(f"<h3>Request body</h3><p>{_media_types(body)}</p>")
+    responses = operation["responses"].items()
+    rows = (
+        (status, _media_types(response["content"]) if status < "300" else _inline(response["description"]))
+        for status, response in responses
+    )
+    parts.append(f"<h3>Responses</h3>{_definitions(rows)}")
+    parts.append(f"<h3>Example</h3><pre>{escape(_curl_command(method, path, body))}</pre>")
+    examples = (media.get("example") for _, response in responses for media in response["content"].values())
+    if example := next(filter(None, examples), None):
+        parts.append(f"<pre>{escape(json.dumps(example))}</pre>")
+    summary = f"<code>{method} {escape(path)}</code> {_inline(operation['summary'])}"
+    return _disclosure(operation["operationId"], summary, "".join(parts))
+
+
+def _curl_command(method: str, path: str, body: Json) -> str:
+    url = "$API" + re.sub(r"\{(\w+)\}", lambda match: match[1].upper(), path)
+    words = ["curl", url] if method == "GET" else ["curl", "-X", method, url]
+    for media in list(body.values())[:1]:
+        words += ["-d", shlex.quote(json.dumps(media["example"]))] if "example" in media else ["--data-binary @FILE"]
+    return " ".join(words)
+
+
+def _media_types(content: Json) -> str:
+    return "<br>".join(
+        f"{_type(media['schema'])} (<code>{escape(name)}</code>) {_inline(media['schema'].get('description', ''))}"
+        for name, media in content.items()
+    )
+
+
+def _fields(schema: Json) -> str:
+    required: Sequence[str] = schema.get("required", ())
+    properties = schema.get("properties", {}).items()
+    return _definitions(_field(name, field, required=name in required) for name, field in properties)
+
+
+def _field(name: str, schema: Json, *, required: bool) -> tuple[str, str]:
+    facts = [_type(schema), *(["required"] if required else []), *_constraints(schema)]
+    description = f"<br>{_inline(schema['description'])}" if "description" in schema else ""
+    return f"<code>{escape(name)}</code>", ", ".join(facts) + description
+
+
+def _constraints(schema: Json) -> Iterator[str]:
+    for keyword, label in CONSTRAINTS.items():
+        if keyword in schema and (keyword != "maximum" or schema[keyword] <= MAX_SHOWN_LIMIT):
+            yield f"{label} {_literal(schema[keyword])}"
+
+
+def _type(schema: Json) -> str:
+    """Describe a schema's type, with links to named schemas."""
+    if "$ref" in schema:
+        name = escape(schema["$ref"].rpartition("/")[2])
+        return f'<a href="#schema-{name}">{name}</a>'
+    if "enum" in schema:
+        return " or ".join(map(_literal, schema["enum"]))
+    if alternatives := schema.get("anyOf") or schema.get("oneOf"):
+        return " or ".join(map(_type, alternatives))
+    if "prefixItems" in schema:
+        return f"[{', '.join(map(_type, schema['prefixItems']))}]"
+    if schema.get("items"):
+        return f"array of {_type(schema['items'])}"
+    if schema.get("additionalProperties"):
+        return f"map of {_type(schema['additionalProperties'])}"
+    return escape(schema.get("type", "any"))
+
+
+def _literal(value: object) -> str:
+    return f"<code>{escape(json.dumps(value))}</code>"
+
+
+def _definitions(rows: Iterable[tuple[str, str]]) -> str:
+    content = "".join(f"<dt>{term}</dt><dd>{definition}</dd>" for term, definition in rows)
+    return f"<dl>{content}</dl>" if content else ""
+
+
+def _paragraphs(text: str) -> str:
+    return "".join(f"<p>{_inline(paragraph)}</p>" for paragraph in text.split("\n\n") if paragraph)
+
+
+def _inline(text: str) -> str:
+    return re.sub("`([^`]+)`", r"<code>\1</code>", escape(text))
