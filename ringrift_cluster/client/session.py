@@ -343,15 +343,15 @@ def _merge_pages(first: Any, second: Any) -> Any:
 
 def _query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
     """Return the query parameters that differ from their defaults, formatted as strings."""
-    values = dict(params)
+    values = {name: value for name, value in params.items() if value not in (None, "", False)}
     if query is not None:
         fields = msgspec.structs.fields(query)
         values |= {f.encode_name: getattr(query, f.name) for f in fields if getattr(query, f.name) != f.default}
-    return {name: _format_param(value) for name, value in values.items() if value not in (None, "", False)}
+    return {name: _format_param(value) for name, value in values.items() if value not in (None, "")}
 
 
 def _format_param(value: object) -> str:
-    return "true" if value is True else str(value)
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _retry_after_seconds(response: Answer | Failed) -> float:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.protocol.base import Config, Cursor, Page, Requested, Scalar, Seconds
 from statemachine.query_results import Why
@@ -12,6 +12,12 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
 from statemachine.schema.work import Work
 from statemachine.types import HEX_OR_NOTHING, Id, Needs, Priority, Short
+
+
+def with_spec_defaults(item: Work) -> Work:
+    """Return a work item, for encoding only, whose `spec` includes the fields that have their default values."""
+    spec: Any = {"kind": item.spec.__struct_config__.tag, **structs.asdict(item.spec)}
+    return structs.replace(item, spec=spec)
 
 
 class NewInput(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -15,13 +15,14 @@ from tests.reference.markdown import code, docstring, paragraph, table
 
 
 def _signature(name: str, function: Callable[..., Any]) -> str:
-    """Format a method's signature as its caller sees it: without `self`, and without the flow that wraps its result."""
+    """Format a method's signature as its caller sees it: without `self` and without module names."""
     signature = inspect.signature(function)
-    result = re.sub(r"^Flow\[(.*)\]$", r"\1", str(signature.return_annotation)).replace("StreamFlow[", "Iterator[")
+    result = str(signature.return_annotation)
     parameters = signature.replace(
         parameters=list(signature.parameters.values())[1:], return_annotation=signature.empty
     )
     text = re.sub(r": '([^']*)'|: \"([^\"]*)\"", r": \1\2", str(parameters))
+    text = re.sub(r"<(\w+\.\w+): [^>]*>", r"\1", re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Z])", "", text))
     # The text of a default object would change with every field that its type gains.
     text = re.sub(r"= (\w+)\((?:[^()]|\([^()]*\))*\)", r"= \1()", text)
     return f"```python\n{name}{text}{'' if result == 'None' else f' -> {result}'}\n```"

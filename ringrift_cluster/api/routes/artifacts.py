@@ -140,7 +140,8 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
         if can_fetch and services.files.bring(digest):
             raise Problem("saturated", f"this node is still fetching artifact {digest}; retry shortly")
         addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
-        raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}")
+        hint = "; add `?bring=true` to fetch it through this node" if locations.holders and not query.bring else ""
+        raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}{hint}")
     size = path.stat().st_size
     drop_unsupported_range_header(call.scope["headers"], size, f"the file {digest}")
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}

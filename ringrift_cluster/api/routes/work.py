@@ -45,6 +45,7 @@ from ringrift_cluster.protocol.work import (
     WorkFilter,
     WorkItems,
     WorkView,
+    with_spec_defaults,
 )
 from statemachine import queries
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
@@ -193,7 +194,8 @@ async def retry(call: CurrentCall, body: Body[Retry]) -> Outcome:
 def pending(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
     """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
-    return PendingItems(queries.pending_work_items(state, query.work_type, query.limit), total)
+    items = queries.pending_work_items(state, query.work_type, query.limit)
+    return PendingItems([with_spec_defaults(item) for item in items], total)
 
 
 def items_with_active_jobs(state: State) -> Iterator[Work]:
@@ -243,7 +245,8 @@ def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
         items = {item.work: item for item in sorted(items_with_active_jobs(state), key=lambda item: item.seq)}
-    return WorkItems(*paginate(items, query, keep))
+    page, cursor = paginate(items, query, keep)
+    return WorkItems([with_spec_defaults(item) for item in page], cursor)
 
 
 #: Maximum number of jobs included in the response for one work item.
@@ -266,4 +269,4 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     names = short_names(state, digests, derivation)
     members = gang_members.members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
     why = SchedulingExplainer(state).explain_item(item)
-    return WorkView(item, why, state.jobs.get(item.job), jobs, derivation, names, members)
+    return WorkView(with_spec_defaults(item), why, state.jobs.get(item.job), jobs, derivation, names, members)

@@ -37,7 +37,16 @@ from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.protocol.decoding import convert_string_values, describe_error, normalize_json
-from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems, NewWork, WorkFilter, WorkView
+from ringrift_cluster.protocol.work import (
+    Added,
+    AddedItems,
+    NewInput,
+    NewItems,
+    NewWork,
+    WorkFilter,
+    WorkView,
+    with_spec_defaults,
+)
 from statemachine.types import HEX, Needs
 
 app = Group(help="Add, inspect, cancel and retry work items.")
@@ -207,6 +216,8 @@ def listing(
     """
     query = WorkFilter(status=status, work_type=work_type, config=config, limit=limit, after=after)
     page = call.client.work_list(query)
+    if call.as_json:
+        page = msgspec.structs.replace(page, items=[with_spec_defaults(item) for item in page.items])
     columns = (
         "work=spec.work type=spec.work_type config=spec.config status when:ago priority=spec.priority attempts job "
         "reason"
@@ -226,6 +237,8 @@ def listing(
 def show(call: CliContext, work_id: Item) -> None:
     """Show a work item's status and result."""
     view = call.client.work(work_id)
+    if call.as_json:
+        view = msgspec.structs.replace(view, work=with_spec_defaults(view.work))
     call.emit(view, lambda value: _item_details(value, call.client.raft_state().clock_ms))
 
 

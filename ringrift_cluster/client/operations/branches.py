@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.branches import (
@@ -18,7 +19,7 @@ from ringrift_cluster.protocol.branches import (
 
 
 class BranchOperations(Resource):
-    @operation
+    @filter_operation(BranchFilter)
     def branches(self, query: BranchFilter = BranchFilter()) -> Flow[BranchList]:
         """List experiment branches and their results, newest first."""
         return self.session.get("/branches", BranchList, query)

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from ringrift_cluster.client.errors import Unreachable
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import PAUSE_S, Lines, Resource, operation, stream_operation
 from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Emit, Failed, Flow, Next, StreamFlow, Wait
@@ -109,7 +110,7 @@ class ClusterOperations(Resource):
         query = HistoryQuery(series=",".join(series or DEFAULT_SERIES), begin=begin, end=end, step=step)
         return self.session.get("/metrics/history", History, query)
 
-    @operation
+    @filter_operation(CostQuery)
     def costs(self, query: CostQuery = CostQuery()) -> Flow[CostTable]:
         """Return the cost of the jobs of recent hours, by config and node."""
         return self.session.get("/costs", CostTable, query)

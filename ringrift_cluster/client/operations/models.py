@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import Resource, operation, with_id
 from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Flow
@@ -23,7 +24,7 @@ from ringrift_cluster.protocol.sprt import SprtHistory
 
 
 class ModelOperations(Resource):
-    @operation
+    @filter_operation(ModelFilter)
     def models(self, query: ModelFilter = ModelFilter()) -> Flow[ModelList]:
         """List the models that match a filter."""
         return self.session.get("/models", ModelList, query)
@@ -61,7 +62,7 @@ class ModelOperations(Resource):
         """Start a gating match (gauntlet) for a candidate model. An ID is generated if none is given."""
         return self.session.command("/gauntlet/run", with_id(self.session, run, "gauntlet_id", "gauntlet"))
 
-    @operation
+    @filter_operation(GauntletFilter)
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
         """List the gating matches that match a filter."""
         return self.session.get("/gauntlet/results", GauntletList, query)
@@ -76,17 +77,17 @@ class ModelOperations(Resource):
         """Cancel a running gating match. Its candidate is neither promoted nor rejected."""
         return self.session.command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
 
-    @operation
+    @filter_operation(RankingQuery)
     def elo(self, query: RankingQuery = RankingQuery()) -> Flow[RankingTable]:
         """Return the Elo ratings for each config, highest first."""
         return self.session.get("/elo/rankings", RankingTable, query)
 
-    @operation
+    @filter_operation(RankingQuery)
     def elo_history(self, query: RankingQuery = RankingQuery()) -> Flow[EloHistory]:
         """Return the Elo ratings by config and model generation."""
         return self.session.get("/elo/history", EloHistory, query)
 
-    @operation
+    @filter_operation(MatchFilter)
     def matches(self, query: MatchFilter = MatchFilter()) -> Flow[MatchList]:
         """List the recorded matches, newest first."""
         return self.session.get("/matches", MatchList, query)

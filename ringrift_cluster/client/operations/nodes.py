@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Flow, Session
@@ -37,7 +38,7 @@ MACHINES_IN_A_CALL = 500
 
 
 class NodeOperations(Resource):
-    @operation
+    @filter_operation(PeerFilter)
     def peers(self, query: PeerFilter = PeerFilter(limit=1000)) -> Flow[PeerList]:
         """List the nodes."""
         return self.session.get("/peers", PeerList, query)

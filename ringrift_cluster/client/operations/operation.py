@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from functools import cached_property, wraps
+from inspect import signature
 from types import MethodType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
@@ -32,11 +35,28 @@ class Asynchronous:
     """Marks a client whose operations must be awaited, for the overloads below."""
 
 
+def as_seen_by_caller(flow: Callable[..., Any], iterator: str = "Iterator") -> Callable[..., Any]:
+    """Wrap a flow function so that `inspect.signature` and `help` show the result type of the client's method."""
+
+    @wraps(flow)
+    def start(*args: Any, **kwargs: Any) -> Any:
+        return flow(*args, **kwargs)
+
+    declared = signature(flow)
+    result = re.sub(r"^Flow\[(.*)\]$", r"\1", declared.return_annotation).replace("StreamFlow", iterator)
+    start.__signature__ = declared.replace(return_annotation=result)  # type: ignore[attr-defined]
+    return start
+
+
 class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
     """Defines a method that returns its result on Client, and returns a coroutine on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], Flow[T]]) -> None:
-        self._flow = flow
+        self._declared = flow
+
+    @cached_property
+    def _flow(self) -> Callable[..., Any]:
+        return as_seen_by_caller(self._declared)
 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
@@ -53,7 +73,11 @@ class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is 
     """Defines a streaming method that returns an iterator on Client, and an async iterator on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], StreamFlow[T]]) -> None:
-        self._flow = flow
+        self._declared = flow
+
+    @cached_property
+    def _flow(self) -> Callable[..., Any]:
+        return as_seen_by_caller(self._declared)
 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
@@ -62,7 +86,8 @@ class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is 
     @overload
     def __get__(self, client: Asynchronous, owner: type) -> Callable[P, AsyncIterator[T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
-        method = owner.stream_method(self._flow)
+        flow = as_seen_by_caller(self._declared, "AsyncIterator") if issubclass(owner, Asynchronous) else self._flow
+        method = owner.stream_method(flow)
         return method if client is None else MethodType(method, client)
 
 

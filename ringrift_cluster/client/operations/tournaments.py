@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import Resource, operation, with_id
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
@@ -48,7 +49,7 @@ class TournamentOperations(Resource):
         """Return the matches and standings of a tournament (default: the newest)."""
         return self.session.get("/tournament/bracket", Tournament, TournamentQuery(tournament_id=tournament_id))
 
-    @operation
+    @filter_operation(PlanFilter)
     def tournaments(self, query: PlanFilter = PlanFilter()) -> Flow[TournamentList]:
         """List the tournaments that match a filter."""
         return self.session.get("/tournament/list", TournamentList, query)
@@ -79,7 +80,7 @@ class TournamentOperations(Resource):
         """Return the log-likelihood ratio and the Elo estimate of an A/B test over time (default: the newest)."""
         return self.session.get("/abtest/history", SprtHistory, AbTestQuery(test_id=test_id))
 
-    @operation
+    @filter_operation(PlanFilter)
     def abtests(self, query: PlanFilter = PlanFilter()) -> Flow[AbTestList]:
         """List the A/B tests that match a filter."""
         return self.session.get("/abtest/list", AbTestList, query)
@@ -104,7 +105,7 @@ class TournamentOperations(Resource):
         """Return the progress and results of a tournament on SSH hosts."""
         return self.session.get("/ssh_tournament/status", SshTournament, View(), run_id=run_id)
 
-    @operation
+    @filter_operation(SshTournamentQuery)
     def ssh_tournaments(self, query: SshTournamentQuery = SshTournamentQuery()) -> Flow[SshTournamentList]:
         """List the tournaments on SSH hosts, newest first."""
         return self.session.get("/ssh_tournament/status", SshTournamentList, query)
@@ -120,7 +121,7 @@ class TournamentOperations(Resource):
         """Start a CMA-ES search for a program's best parameters. An ID is generated if none is given."""
         return self.session.command("/cmaes/start", with_id(self.session, search, "search_id", "search"))
 
-    @operation
+    @filter_operation(SearchFilter)
     def searches(self, query: SearchFilter = SearchFilter()) -> Flow[SearchList]:
         """List parameter searches, newest first, or return one search with its candidates."""
         return self.session.get("/cmaes/status", SearchList, query)

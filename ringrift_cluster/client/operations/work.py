@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from ringrift_cluster.client.errors import OutcomeUnknown
+from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import PAUSE_S, Lines, Resource, operation, stream_operation, with_id
 from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Emit, Flow, Next, StreamFlow, Wait
@@ -54,7 +55,7 @@ class WorkOperations(Resource):
             NewItems([with_id(self.session, item, "work_id", item.work_type) for item in items]),
         )
 
-    @operation
+    @filter_operation(WorkFilter)
     def work_list(self, query: WorkFilter = WorkFilter()) -> Flow[WorkItems]:
         """List the work items that match a filter."""
         return self.session.get("/work", WorkItems, query)
@@ -70,7 +71,7 @@ class WorkOperations(Resource):
         response = yield from self.session.get(path_of("work", work_id), WorkView, view)
         return response.why
 
-    @operation
+    @filter_operation(PendingPage)
     def pending(self, query: PendingPage = PendingPage()) -> Flow[PendingItems]:
         """List the pending work items, most urgent first."""
         return self.session.get("/work/pending", PendingItems, query)
@@ -138,7 +139,7 @@ class WorkOperations(Resource):
         """Requeue a finished work item and reset its attempt count."""
         return self.session.command("/work/retry", Retry(work_id=work_id, reason=reason))
 
-    @operation
+    @filter_operation(JobFilter)
     def jobs(self, query: JobFilter = JobFilter()) -> Flow[JobList]:
         """List the jobs that match a filter."""
         return self.session.get("/jobs", JobList, query)
@@ -176,7 +177,7 @@ class WorkOperations(Resource):
         """Return which games are scheduled next, on which nodes, and why."""
         return self.session.get("/schedule", Schedule, view)
 
-    @operation
+    @filter_operation(OfWork)
     def node_ranking(self, query: OfWork = OfWork()) -> Flow[NodeRanking]:
         """Rank the nodes by scheduling preference for a work item of the given type and config."""
         return self.session.get("/schedule/nodes", NodeRanking, query)

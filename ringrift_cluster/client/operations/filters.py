@@ -1,0 +1,76 @@
+"""A decorator for operations that take a filter, either as an object or as keyword arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import cached_property, wraps
+from inspect import Parameter, signature
+from types import MethodType
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, get_type_hints, overload
+
+from msgspec import Struct, structs
+
+from ringrift_cluster.client.operations.operation import Asynchronous, Blocking, as_seen_by_caller
+from ringrift_cluster.client.session import Flow
+
+Fields = ParamSpec("Fields")
+F = TypeVar("F", bound=Struct)
+F_contra = TypeVar("F_contra", bound=Struct, contravariant=True)
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class FilterMethod(Protocol[Fields, F_contra, T_co]):
+    """The type of a client method that takes a filter. `Fields` are the parameters of the filter's constructor."""
+
+    @overload
+    def __call__(self, query: F_contra) -> T_co: ...
+    @overload
+    def __call__(self, *args: Fields.args, **fields: Fields.kwargs) -> T_co: ...
+
+
+class FilterOperation(Generic[Fields, F, T]):
+    """An `operation` whose only parameter is a filter with a default. Keyword arguments set the filter's fields."""
+
+    def __init__(self, flow: Callable[[Any, F], Flow[T]]) -> None:
+        self._declared = flow
+
+    @cached_property
+    def _flow(self) -> Callable[..., Any]:
+        flow = as_seen_by_caller(self._declared)
+        declared = signature(flow)
+        default = declared.parameters["query"].default
+
+        @wraps(flow)
+        def start(client: Any, /, query: Any = default, **fields: Any) -> Any:
+            if not isinstance(query, Struct):
+                example = f", such as config={query!r}" if "config" in default.__struct_fields__ else ""
+                expected = f"a {type(default).__name__} or keyword arguments{example}"
+                raise TypeError(f"{flow.__name__}() received {query!r}, but takes {expected}")
+            return flow(client, structs.replace(query, **fields))
+
+        keywords = (
+            Parameter(name, Parameter.KEYWORD_ONLY, default=getattr(default, name), annotation=hint)
+            for name, hint in get_type_hints(type(default)).items()
+        )
+        start.__signature__ = declared.replace(  # type: ignore[attr-defined]
+            parameters=[*declared.parameters.values(), *keywords]
+        )
+        return start
+
+    @overload
+    def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
+    @overload
+    def __get__(self, client: Blocking, owner: type) -> FilterMethod[Fields, F, T]: ...
+    @overload
+    def __get__(self, client: Asynchronous, owner: type) -> FilterMethod[Fields, F, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: Any, owner: Any) -> Any:
+        method = owner.method(self._flow)
+        return method if client is None else MethodType(method, client)
+
+
+def filter_operation(
+    filter_type: Callable[Fields, F],
+) -> Callable[[Callable[[Any, F], Flow[T]]], FilterOperation[Fields, F, T]]:
+    """Return the decorator for an operation that takes `filter_type`, from which type checkers infer the keywords."""
+    return FilterOperation
