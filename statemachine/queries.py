@@ -123,6 +123,8 @@ class Overview(Struct, frozen=True):
     models: int
     matches: int
     branches: tuple[Branch, ...]
+    #: The generation name of each config's champion, such as `g12`.
+    champion_names: dict[str, str]
 
 
 def cluster_overview(state: State) -> Overview:
@@ -147,6 +149,7 @@ def cluster_overview(state: State) -> Overview:
         models=len(state.models),
         matches=len(state.matches),
         branches=tuple(state.branches.values()),
+        champion_names={key: f"g{state.models[digest].generation}" for key, digest in state.index.champions.items()},
     )
 
 

@@ -133,7 +133,7 @@ def format_run_summary(
 
 
 def plot_rating_chart(snapshot: Snapshot, folder: Path) -> Path | None:
-    """Plot ratings by model generation, with bars of one standard error, and return the path of the image.
+    """Plot ratings by model generation, with 95 % confidence intervals, and return the path of the image.
 
     Returns None if there are no ratings or matplotlib is not installed.
     """
@@ -156,7 +156,7 @@ def plot_rating_chart(snapshot: Snapshot, folder: Path) -> Path | None:
     axes.text(0, 400, " random player (fixed rating)", color="grey", va="bottom")
     axes.set_xlabel("generation")
     axes.set_ylabel("Elo")
-    axes.set_title("Ratings by generation (bars: one standard error; filled: current or former champion)")
+    axes.set_title("Ratings by generation (bars: 95 % CI; filled: current or former champion)")
     if axes.get_legend_handles_labels()[0]:
         axes.legend(loc="best")
     axes.xaxis.set_major_locator(MaxNLocator(integer=True))
@@ -174,7 +174,7 @@ def _draw_ratings(axes: object, config: str, rated_models: list[Json]) -> None:
     line = axes.errorbar(  # type: ignore[attr-defined]
         [r["generation"] for r in champions],
         [r["elo"] for r in champions],
-        yerr=[r["stderr"] for r in champions],
+        yerr=[1.96 * r["stderr"] for r in champions],
         marker="o",
         capsize=3,
         label=config,

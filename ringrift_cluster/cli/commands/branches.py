@@ -22,6 +22,7 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.render.format import Quantity, format_count, shorten_digest
+from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -223,10 +224,10 @@ def _format_round_history(row: PopulationView) -> Iterable[Printable]:
         yield f"after {round_.gpu_hours:.3g} GPU hours{remark}"
         if round_.members:
             members = [
-                (member.branch, f"{member.elo:+} ± {member.stderr}", *member.settings.values())
+                (member.branch, f"{member.elo:+}", format_margin(member.stderr), *member.settings.values())
                 for member in round_.members
             ]
-            yield Table(["member", "Elo", *(path.rpartition(".")[2] for path in row.vary)], members)
+            yield Table(["member", "Elo", "95% CI", *(path.rpartition(".")[2] for path in row.vary)], members)
         if round_.weakest:
             values = ", ".join(f"{path.rpartition('.')[2]}={value}" for path, value in round_.settings.items())
             yield f"{round_.weakest} was restarted from {round_.strongest} with {values}"

@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Annotated
 
 import click
+from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import CliContext, Reason
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext, Reason
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -27,12 +28,16 @@ def leader(
 ) -> None:
     """Show the Raft leader, or transfer leadership.
 
-    With --transfer, the most up-to-date voter becomes the leader, unless --to specifies a voter.
+    With --transfer, the most up-to-date voter becomes the leader, unless --to specifies a voter. The exit code is 3 if
+    there is no leader.
     """
     if transfer or to:
         call.emit(call.client.transfer_leadership(to), _format_leadership_transfer)
     else:
-        call.emit(call.client.leader(), _format_current_leader)
+        current = call.client.leader()
+        call.emit(current, _format_current_leader)
+        if current.leader_id is None:
+            raise Exit(EXIT_UNAVAILABLE)
 
 
 def _format_leadership_transfer(value: Transferred) -> Iterable[Printable]:
@@ -40,7 +45,10 @@ def _format_leadership_transfer(value: Transferred) -> Iterable[Printable]:
 
 
 def _format_current_leader(value: Leader) -> Iterable[Printable]:
-    yield f"{value.leader_id or 'no node'} is the leader in term {value.term}, at {value.address or '?'}"
+    if value.leader_id is None:
+        yield f"{value.node_id} knows of no leader in term {value.term}; see `ringrift-node voters list`"
+    else:
+        yield f"{value.leader_id} is the leader in term {value.term}, at {value.address or '?'}"
 
 
 def pause(call: CliContext, reason: Reason = "") -> None:

@@ -8,6 +8,7 @@ from typing import Annotated
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
+from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
@@ -17,7 +18,7 @@ def elo(
     config: Annotated[str, Argument(help="The game config. Default: all configs.", names="config")] = "",
     history: Annotated[bool, Option("--history", help="List only models, ordered by generation.")] = False,
 ) -> None:
-    """List Elo ratings, best first."""
+    """List Elo ratings, best first, with their 95 % confidence intervals (CI)."""
     query = RankingQuery(config=config)
     if history:
         call.emit(
@@ -30,7 +31,9 @@ def elo(
 def _format_elo_history(value: EloHistory, branches: Branches) -> Iterable[Printable]:
     for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
         yield config_label(config, branches)
-        yield Table.of(rows, "generation elo:.0f +/-=stderr:.0f games status model")
+        yield Table.of(
+            rows, "generation elo:.0f 95%_CI games status model", {"95%_CI": lambda row: format_margin(row.stderr)}
+        )
 
 
 def _format_ratings(value: RankingTable, branches: Branches) -> Iterable[Printable]:
@@ -40,8 +43,9 @@ def _format_ratings(value: RankingTable, branches: Branches) -> Iterable[Printab
         yield config_label(config, branches)
         yield Table.of(
             rows,
-            "elo:.0f +/-=stderr:.0f games won=wins lost=losses drawn=draws player=participant generation status",
+            "elo:.0f 95%_CI games won=wins lost=losses drawn=draws player=participant generation status",
             {
+                "95%_CI": lambda row: format_margin(row.stderr),
                 "generation": lambda row: row.generation if row.model else "",
                 "status": lambda row: row.status if row.anchored else f"{row.status} not comparable".strip(),
             },

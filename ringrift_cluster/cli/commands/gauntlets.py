@@ -19,7 +19,7 @@ from statemachine.tallies import total_games, wins_draws_losses
 app = Group(help="Test candidate models against the champion.")
 
 COLUMNS = (
-    "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95_% note"
+    "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95%_CI note"
 )
 
 
@@ -116,7 +116,7 @@ def _table_cell_formatters(page: GauntletList) -> Cells:
         "elo": lambda row: (
             format_elo(estimate.elo, estimate.elo_low, estimate.elo_high) if (estimate := reading(row)) else ""
         ),
-        "95_%": lambda row: (
+        "95%_CI": lambda row: (
             format_elo_interval(estimate.elo_low, estimate.elo_high) if (estimate := reading(row)) else ""
         ),
         "note": lambda row: row.evidence.note if row.evidence else "",

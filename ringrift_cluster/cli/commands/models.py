@@ -30,6 +30,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.operations.outputs import format_suffix
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import failed_tests_of, participant_model_digest
@@ -56,8 +57,14 @@ app = Group(help="Manage trained models.")
 def model_list(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first (the default subcommand)."""
     page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
-    columns = "config generation status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
-    call.emit_list(page, columns, {"evidence": _explain_model_status}, config=config)
+    columns = "config gen status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
+    names = {(row.config, row.digest): f"g{row.generation}" for row in page.models}
+    cells: Cells = {
+        "gen": lambda row: names[row.config, row.digest],
+        "parent": lambda row: names.get((row.config, row.parent), row.parent),
+        "evidence": _explain_model_status,
+    }
+    call.emit_list(page, columns, cells, config=config)
 
 
 def _explain_model_status(row: Model) -> str:

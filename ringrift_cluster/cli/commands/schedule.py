@@ -8,6 +8,7 @@ from typing import Annotated
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, warn_unknown_config
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
+from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, Schedule
 
@@ -71,8 +72,8 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
         yield Table.of(
             configs,
             "config wanted:.1% had:.1% running +weight=weight +elo=elo +curriculum=curriculum +boost=boost "
-            "+starved=starvation elo/GPU_h=elo_per_gpu_hour +/-=error",
-            cells,
+            "+starved=starvation elo/GPU_h=elo_per_gpu_hour 95%_CI",
+            {**cells, "95%_CI": lambda row: format_margin(None if row.elo_per_gpu_hour is None else row.error, 1)},
         )
     yield from (f"{row.config} is throttled: {row.held_back}" for row in configs if row.held_back)
     if value.kinds:

@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated
 
 from click.exceptions import Exit
+from msgspec.structs import replace
 
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
 from ringrift_cluster.cli.render.format import format_count, format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.peers import PeerFilter
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
@@ -35,12 +37,24 @@ def status(
     """
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
         cluster_status, unreachable = client.status(), list[Peer]()
+        checked_status = _with_reachable_voters(client, cluster_status) if check or not call.as_json else cluster_status
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
             unreachable = [peer for peer in peers if not peer.may_be_absent]
-        call.emit(cluster_status, lambda _: format_cluster_status(cluster_status, unreachable))
-    if check and list_problems(cluster_status, unreachable):
+        call.emit(cluster_status, lambda _: format_cluster_status(checked_status, unreachable))
+    if check and list_problems(checked_status, unreachable):
         raise Exit(EXIT_ATTENTION)
+
+
+def _with_reachable_voters(client: Client, value: Status) -> Status:
+    """Replace a follower's `voters_heard`, which lists only its replication source, with the voters' own view."""
+    if value.role != "follower":
+        return value
+    try:
+        voters = client.voters().voters
+    except ClientError:
+        return value
+    return replace(value, voters_heard=tuple(voter.node_id for voter in voters if voter.state != "silent"))
 
 
 def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
@@ -63,6 +77,12 @@ def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterabl
     yield f"applied {value.applied}{behind}, {contact}, digest {value.digest[:16]}"
     yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {format_key_values(value.jobs) or 'none'}"
     yield f"work {format_key_values(queue) or 'none'}"
+    if starting := queue.get("claimed", 0):
+        yield f"jobs: {queue.get('running', 0)} running, {starting} starting"
+    if (gpus := value.gpus) is not None and gpus.total:
+        waiting = f" ({gpus.starting} to jobs that are starting)" if gpus.starting else ""
+        utilization = f"measured utilization {gpus.utilization_percent} %"
+        yield f"GPUs {gpus.allocated} allocated of {gpus.total}{waiting}; {utilization}"
     for problem in problems:
         yield f"! {problem}"
     if value.totals:
@@ -72,7 +92,11 @@ def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterabl
             (
                 (
                     *(config_label(key, value.branches), totals.games, totals.positions, totals.training_jobs),
-                    *(totals.generations, totals.promotions, value.champions.get(key, "-")),
+                    *(
+                        totals.generations,
+                        totals.promotions,
+                        value.champion_names.get(key) or value.champions.get(key, "-"),
+                    ),
                 )
                 for key, totals in group_under_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
                 if key  # Work items without a config are counted under the empty name.
@@ -82,7 +106,31 @@ def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterabl
 
 def list_problems(value: Status, silent: Sequence[Peer]) -> list[str]:
     """Return one message for each problem that needs attention."""
-    return [*_unreachable_node_problems(value, silent), *_cluster_problems(value), *_node_problems(value)]
+    other_nodes = [peer for peer in silent if peer.peer in value.voters_heard or peer.peer not in value.voters]
+    return [
+        *_quorum_problems(value),
+        *_unreachable_node_problems(value, other_nodes),
+        *_cluster_problems(value),
+        *_node_problems(value),
+    ]
+
+
+def _quorum_problems(value: Status) -> Iterator[str]:
+    """Yield the problems of the voters. They are known seconds before a voter's node is marked as suspect."""
+    if value.leader_id is None:
+        yield (
+            "this node knows of no leader: a majority of the voters must be running and able to reach each other; "
+            "see `ringrift-node voters list`, and use `status --check` in scripts"
+        )
+    if missing := sorted(set(value.voters) - set(value.voters_heard)):
+        spare = len(value.voters_heard) - (len(value.voters) // 2 + 1)
+        margin = (
+            f"the quorum can tolerate {format_count(spare, 'more failure')}"
+            if spare
+            else "one more failure stops the cluster"
+        )
+        subject = f"voter {missing[0]} is" if len(missing) == 1 else f"voters {', '.join(missing)} are"
+        yield f"{subject} unreachable; {margin if spare >= 0 else 'the others are not a majority'}"
 
 
 def _unreachable_node_problems(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
@@ -108,12 +156,7 @@ def _cluster_problems(value: Status) -> Iterator[str]:
 def _node_problems(value: Status) -> Iterator[str]:
     """Yield the problems of the node that responded."""
     agent, files = value.managers.job_manager, value.managers.sync_planner
-    if value.leader_id is None:
-        yield (
-            "this node knows of no leader: a majority of the voters must be running and able to reach each other "
-            "(check GET /raft/state on each)"
-        )
-    elif not value.ready and value.halted is None:
+    if value.leader_id is not None and not value.ready and value.halted is None:
         yield "this node has not caught up with the Raft log yet"
     if not agent.healthy:
         yield f"this node cannot run jobs: {agent.not_ready or 'its agent has not joined the cluster yet'}"

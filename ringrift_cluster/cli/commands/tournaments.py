@@ -9,7 +9,7 @@ from ringrift_cluster.cli.commands.workload.git_players import upload_git_player
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
 from ringrift_cluster.cli.render.brackets import draw_bracket
-from ringrift_cluster.cli.render.format import shorten_digest
+from ringrift_cluster.cli.render.format import Quantity, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
@@ -89,9 +89,10 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
     yield ""
     yield Table.of(
         value.standings,
-        "_=place player points won-drawn-lost games_won elo:+.0f +/-=elo_error:.0f note",
+        "_=place player points won-drawn-lost games_won elo:+.0f 95%_CI note",
         {
             "player": lambda row: name(row.player),
+            "95%_CI": lambda row: Quantity("" if row.elo_error is None else f"+/-{row.elo_error:.0f}"),
             "won-drawn-lost": lambda row: f"{row.won}-{row.drawn}-{row.lost}",
             "games_won": lambda row: f"{row.game_points:g}/{row.games}",
         },

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
+
+from click.exceptions import Exit
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import (
-    CliContext,
-)
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.voters import VoterList, VotersChanged
-
-if TYPE_CHECKING:
-    pass
-
 
 voters_app = Group(help="List, add and remove voting nodes.")
 
@@ -30,8 +26,11 @@ Request = Annotated[
 
 @voters_app.command("list")
 def list_(call: CliContext) -> None:
-    """List the voters and their replication progress."""
-    call.emit(call.client.voters(), format_voter_list)
+    """List the voters and their replication progress. The exit code is 3 if there is no leader."""
+    voter_list = call.client.voters()
+    call.emit(voter_list, format_voter_list)
+    if voter_list.leader_id is None:
+        raise Exit(EXIT_UNAVAILABLE)
 
 
 def format_voter_list(value: VoterList) -> Iterable[Printable]:

@@ -15,10 +15,12 @@ from ringrift_cluster.cli.commands.history import parse_day
 from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.event_kinds import KINDS
-from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
+from ringrift_cluster.protocol.status import GpuSummary, JobsHealth, LoopStatus, Status, SyncHealth
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.schema.cluster import Event
-from statemachine.types import PeerFacts
+from statemachine.types import Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
 from tests.support.messages import mentions
@@ -87,6 +89,45 @@ def test_status_names_the_parts_of_a_node_that_do_not_work_and_why() -> None:
     healthy = list(map(str, format_cluster_status(well)))
     for change in ({"leader_id": None}, {"ready": False}):
         assert list(map(str, format_cluster_status(replace(well, **change)))) != healthy
+
+
+@pytest.mark.parametrize("role", ["leader", "voter", "follower"])
+def test_an_unreachable_voter_is_a_problem_before_its_node_is_suspect(
+    cli: Any, url: str, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    with Client(url) as client:
+        status, voter_list = client.status(), client.voters()
+    row = voter_list.voters[0]
+
+    def show(reachable: str, code: int) -> str:
+        rows = [replace(row, node_id=f"v{n}", state="voter" if n in reachable else "silent") for n in "123"]
+        # A follower is in contact with one voter only, however many are up.
+        heard = ("v1",) if role == "follower" else tuple(f"v{n}" for n in reachable)
+        three = replace(status, role=role, leader_id="v1", voters=("v1", "v2", "v3"), voters_heard=heard)
+        monkeypatch.setattr(Client, "status", lambda _: three)
+        monkeypatch.setattr(Client, "voters", lambda _: replace(voter_list, voters=rows))
+        return cli("status", "--check", code=code)  # type: ignore[no-any-return]
+
+    assert "3 of 3" in show("123", 0)
+    assert any(mentions(line, "! v3") for line in show("12", 1).splitlines())
+
+
+def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Client(url) as client:
+        answers = {"status": client.status(), "leader": client.leader(), "voters": client.voters()}
+    for name, answer in answers.items():
+        monkeypatch.setattr(Client, name, lambda _, answer=answer: replace(answer, leader_id=None))
+    cli("leader", code=3)
+    cli("voters", "list", "--json", code=3)
+    assert "--check" in next(line for line in cli("status").splitlines() if line.startswith("!"))
+
+
+def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, url: str, voter: Voter) -> None:
+    voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
+    voter.run(PlaceWork("w", "gpu-1", 1, gpus=("GPU-0",)))
+    with Client(url) as client:
+        assert client.status().gpus == GpuSummary(total=1, allocated=1, starting=1, utilization_percent=0)
+    assert mentions(cli("status"), "0 running 1 starting allocated utilization")
 
 
 def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> None:
