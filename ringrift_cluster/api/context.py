@@ -39,6 +39,7 @@ from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import RatingCache
+from ringrift_cluster.protocol.costs import CostTable
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.relay import OwnChannel
@@ -213,6 +214,8 @@ class Services:
     node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)
+    #: The cached report of the default period, which each open dashboard requests every few minutes.
+    costs: TtlCache[CostTable] = field(default_factory=lambda: TtlCache(times=4), init=False)
     #: The running or most recent trial run of a template.
     trial: TemplateTrial | None = field(default=None, init=False)
     #: The configured root token, which is authorized for everything.

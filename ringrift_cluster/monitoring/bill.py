@@ -50,8 +50,13 @@ def node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: i
         max(bill.cent_ms - used.cent_ms, 0),
         max(bill.unpriced_ms - used.unpriced_ms, 0),
     )
+    return NodeCost(name, bill, idle, cents_per_hour(state, name))
+
+
+def cents_per_hour(state: State, name: str) -> float | None:
+    """Return a machine's current hourly price, or None if it is unknown."""
     microcents = prices.current_microcents(state, name)
-    return NodeCost(name, bill, idle, None if microcents is None else microcents / prices.MICROCENTS_PER_CENT)
+    return None if microcents is None else microcents / prices.MICROCENTS_PER_CENT
 
 
 def _uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:

@@ -27,11 +27,17 @@ class TtlCache(Generic[T]):
 
     def get(self, state: State, key: str, compute: Callable[[], T]) -> T:
         """Return the cached result for the key, recomputing it if it is missing or has expired."""
+        result = self.lookup(state, key)
+        return self.store(state.now_ms, key, compute()) if result is None else result
+
+    def lookup(self, state: State, key: str) -> T | None:
+        """Return the cached result for the key, or None if it is missing or has expired."""
         extra_nodes = len(state.peers) - MAX_UNCACHED_NODES
         ttl_ms = self._ttl_factor * (BASE_TTL_MS + TTL_PER_NODE_MS * extra_nodes) if extra_nodes > 0 else 0
         cached = self._entries.get(key)
-        if cached is not None and 0 <= state.now_ms - cached[0] < ttl_ms:
-            return cached[1]
-        result = compute()
-        self._entries[key] = state.now_ms, result
+        return cached[1] if cached is not None and 0 <= state.now_ms - cached[0] < ttl_ms else None
+
+    def store(self, at_ms: int, key: str, result: T) -> T:
+        """Cache and return a result that was computed at the cluster time `at_ms`."""
+        self._entries[key] = at_ms, result
         return result

@@ -10,9 +10,9 @@ from itertools import islice
 from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.fleet import inventory
+from ringrift_cluster.monitoring.bill import cents_per_hour
 from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
-from statemachine.accounting.costs import hourly_price
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -101,7 +101,7 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
         utilization=None if node_state == "unreachable" else _mean_utilization([peer]),
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
-        price=hourly_price(state, peer.peer),
+        price=cents_per_hour(state, peer.peer),
         release=facts.release,
         labels=facts.labels,
     )

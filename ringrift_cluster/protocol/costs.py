@@ -63,3 +63,5 @@ class CostTable(Struct, frozen=True):
     configs: list[ConfigCost] = []
     #: False below feature level 4, where current prices are applied to the whole period.
     historical_prices: bool = False
+    #: The end of the period, on the cluster clock.
+    at_ms: int = 0

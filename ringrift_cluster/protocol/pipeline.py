@@ -9,10 +9,13 @@ class StageView(Struct, frozen=True):
     """One pipeline stage of a game config: self-play, a preprocessing stage such as export, training or evaluation."""
 
     stage: str
+    #: Number of work items whose job has started.
     running: int
     pending: int
     #: A human-readable description of what the stage is doing, or why it is idle.
     state: str
+    #: Number of work items that are assigned to a node, but whose job has not started yet.
+    starting: int = 0
 
 
 class Pipeline(Struct, frozen=True):

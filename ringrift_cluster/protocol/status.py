@@ -145,6 +145,8 @@ class Status(Struct, frozen=True):
     branches: dict[str, BranchOf] = {}
     #: The sequence number of the last event. While it is unchanged, `GET /events` has nothing new.
     event_seq: int = 0
+    #: The generation name of each config's champion, such as `g12`.
+    champion_names: dict[str, str] = {}
 
 
 class NotReady(Struct, frozen=True):

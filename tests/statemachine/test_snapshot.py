@@ -48,7 +48,7 @@ from tests.support.state_machine import beat as heartbeat
 
 def busy() -> Cluster:
     """A cluster with something in every table."""
-    cluster = given(RaiseFeatureLevel(3), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
+    cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
     cluster.do(*(item(f"w{n}", template="run") for n in range(6)))
     cluster.do(bound("w0", "a"), started("w0"), bound("w1", "b"), claimed("c1"), bound("w3", "a"), started("w3"))
     cluster.do(completed("w0", games=9, outputs=(games_file("shard", 9),)), failed("w1"), CancelWork("w4"))
@@ -102,7 +102,7 @@ def test_every_table_comes_back_with_its_rows_in_their_order():
     }
     assert (machine.index, machine.term, machine.chain) == (cluster.index, 1, cluster.machine.chain)
     assert head.rows == {name: len(rows) for name, rows in cluster.state.tables.items()}
-    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), 3)
+    assert (head.cluster_id, head.voters, head.feature_level) == ("c-1", ("a", "b", "c"), 4)
 
 
 def test_a_row_is_kept_under_the_key_it_knows():

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 
 from fastapi import APIRouter
+from msgspec import structs
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
@@ -31,7 +32,20 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
     `bill` is the cost of the machines while they were up. `total` and `rows` are the part that jobs used, and `idle` is
     the rest. Time is charged at the price that applied at that time. `elo` is the rating that each config's champion
     gained in the period.
+
+    In a large cluster, the report of the default period is cached for up to a minute. `at_ms` is the end of the period.
     """
+    cache = call.services.costs
+    is_cacheable = structs.replace(query, rows=True, nodes=True) == CostQuery()
+    report = await read_state(call, lambda state: cache.lookup(state, "")) if is_cacheable else None
+    if report is None:
+        report = await _build_report(call, query)
+        if is_cacheable:
+            cache.store(report.at_ms, "", report)
+    return structs.replace(report, rows=report.rows if query.rows else [], nodes=report.nodes if query.nodes else [])
+
+
+async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
     retention_ms, currency, level = await read_state(
         call, lambda state: (state.retention.work_ms, state.billing.currency, state.cluster.feature_level), query
     )
@@ -68,14 +82,15 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
     return CostTable(
         hours=period_ms / 3_600_000,
         total=costs.sum_costs(row.cost for row in rows),
-        rows=rows if query.rows else [],
+        rows=rows,
         elo=await _elo_gains(call, since_ms),
         currency=currency,
         bill=costs.sum_costs(node.bill for node in nodes),
         idle=costs.sum_costs(node.idle for node in nodes),
-        nodes=nodes if query.nodes else [],
+        nodes=nodes,
         configs=_sum_by_config(rows),
         historical_prices=level >= prices.LEVEL,
+        at_ms=end_ms,
     )
 
 

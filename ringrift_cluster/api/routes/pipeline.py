@@ -15,7 +15,7 @@ from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
 from statemachine import queries
 from statemachine.evaluation.validations import candidates_with_failed_evaluation
-from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -55,11 +55,11 @@ def build_pipeline_status(state: State, key: str, config: GameConfig, reasons: S
 
 
 def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: SchedulingExplainer) -> StageView:
-    running = sum(state.index.count_open_items(name, key, status) for status in LIVE_WORK)
+    running = state.index.count_open_items(name, key, WorkStatus.RUNNING)
+    starting = state.index.count_open_items(name, key, WorkStatus.CLAIMED)
     pending = state.index.count_open_items(name, key, WorkStatus.PENDING)
-    if running:
-        starting = state.index.count_open_items(name, key, WorkStatus.CLAIMED)
-        counts = {"running": running - starting, "starting": starting}
+    if running or starting:
+        counts = {"running": running, "starting": starting}
         summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
     elif pending and (group := state.index.group(name, key)) is not None:
         first_item = next(work for _, _, work in group.queue)
@@ -71,4 +71,4 @@ def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: 
     if name == "evaluation" and (failed := next(candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
         failure_reason = failed.reason.partition("\n")[0][:300]
         summary += f"; the last gating match of {failed.digest[:12]} failed and will be retried later: {failure_reason}"
-    return StageView(name, running, pending, summary)
+    return StageView(name, running, pending, summary, starting)

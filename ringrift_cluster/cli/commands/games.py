@@ -131,11 +131,13 @@ def show(
         raise fail("The game number must be at least 1 (the newest game).", EXIT_USAGE)
     file, number = _locate_game(call.client, config, game)
     record = call.client.game(file.file, number)
-    if move > len(record.positions):
-        raise fail(
-            f"--move is out of range: the game has {format_count(len(record.positions) - 1, 'move')}.", EXIT_USAGE
-        )
-    call.emit(record, lambda value: _format_position(value, file, move or len(value.positions)))
+    opening_moves = record.positions[0].ply
+    moves = opening_moves + len(record.positions) - 1
+    if move > moves + 1:
+        raise fail(f"--move is out of range: the game has {format_count(moves, 'move')}.", EXIT_USAGE)
+    # The opening is not recorded, so show the first position after it.
+    shown_move = max(move, opening_moves + 1) if move else moves + 1
+    call.emit(record, lambda value: _format_position(value, file, shown_move))
 
 
 def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
@@ -158,7 +160,8 @@ def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int
 
 
 def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
-    position, moves = value.positions[number - 1], len(value.positions) - 1
+    opening_moves = value.positions[0].ply
+    position, moves = value.positions[number - opening_moves - 1], opening_moves + len(value.positions) - 1
     by = f" by {file.model}" if file.model else ""
     if not moves and position.grid == "text" and not value.result:  # The text of a record, instead of positions
         yield f"{file.config}, game {value.number} of file {value.file}{by}"
@@ -166,6 +169,8 @@ def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable
         return
     yield f"{file.config}, {format_count(moves, 'move')}{by}: {value.result or 'result not recorded'}"
     yield f"game {value.number} of file {value.file}"
+    if opening_moves:
+        yield f"the record starts after a random opening of {format_count(opening_moves, 'move')}"
     yield ""
     yield from positions.render_board_text(position)
     yield ""

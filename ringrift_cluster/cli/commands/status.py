@@ -14,7 +14,7 @@ from ringrift_cluster.cli.render.branch_rows import config_label, group_under_pa
 from ringrift_cluster.cli.render.format import format_count, format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.protocol.peers import PeerFilter
+from ringrift_cluster.protocol.peers import GpuView, PeerFilter
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
 from statemachine.schema.peers import Peer
@@ -41,7 +41,7 @@ def status(
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
             unreachable = [peer for peer in peers if not peer.may_be_absent]
-        call.emit(cluster_status, lambda _: format_cluster_status(checked_status, unreachable))
+        call.emit(cluster_status, lambda _: format_cluster_status(checked_status, unreachable, client.gpus().gpus))
     if check and list_problems(checked_status, unreachable):
         raise Exit(EXIT_ATTENTION)
 
@@ -57,7 +57,9 @@ def _with_reachable_voters(client: Client, value: Status) -> Status:
     return replace(value, voters_heard=tuple(voter.node_id for voter in voters if voter.state != "silent"))
 
 
-def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
+def format_cluster_status(
+    value: Status, silent: Sequence[Peer] = (), gpus: Sequence[GpuView] = ()
+) -> Iterable[Printable]:
     """Yield a one-line summary and then the details. `silent` lists the nodes that are unexpectedly unreachable."""
     problems = list_problems(value, silent)
     summary = (
@@ -75,14 +77,14 @@ def format_cluster_status(value: Status, silent: Sequence[Peer] = ()) -> Iterabl
         else "no contact yet"
     )
     yield f"applied {value.applied}{behind}, {contact}, digest {value.digest[:16]}"
-    yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {format_key_values(value.jobs) or 'none'}"
+    jobs, starting = format_key_values(value.jobs), queue.get("claimed", 0)
+    progress = f" ({queue.get('running', 0)} running, {starting} starting)" if starting else ""
+    yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {jobs or 'none'}{progress}"
     yield f"work {format_key_values(queue) or 'none'}"
-    if starting := queue.get("claimed", 0):
-        yield f"jobs: {queue.get('running', 0)} running, {starting} starting"
-    if (gpus := value.gpus) is not None and gpus.total:
-        waiting = f" ({gpus.starting} to jobs that are starting)" if gpus.starting else ""
-        utilization = f"measured utilization {gpus.utilization_percent} %"
-        yield f"GPUs {gpus.allocated} allocated of {gpus.total}{waiting}; {utilization}"
+    if live_gpus := [view for view in gpus if view.node_status == "alive"]:
+        allocated = sum(bool(view.jobs) for view in live_gpus)
+        utilization = sum(view.gpu.busy_percent for view in live_gpus) / len(live_gpus)
+        yield f"GPUs {allocated} allocated of {len(live_gpus)}; measured utilization {utilization:.0f} %"
     for problem in problems:
         yield f"! {problem}"
     if value.totals:

@@ -19,7 +19,7 @@ MINUTE = 60_000
 
 def running_job(*steps, level=4):
     job_steps = (item("w", needs=Needs()), bound("w", "a"), started("w"))
-    return given(RaiseFeatureLevel(level), node("a", slots=1), *steps, *job_steps)
+    return given(RaiseFeatureLevel(level), node("a", slots=1, feature_level=4), *steps, *job_steps)
 
 
 def job_cost(cluster):

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
@@ -27,7 +28,7 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
 
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         asked.append((digest[0], number))
-        return GAME
+        return (replace(GAME[0], ply=10), *GAME[1:]) if (digest[0], number) == ("2", 1) else GAME
 
     services.files.read_game = read_game
     with served(create_app(services)) as url:
@@ -42,6 +43,9 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
         assert len(json.loads(show("hex8_2p", "4", "--json"))["positions"]) == 3
         assert mentions(show("hex8_2p", "5", code=5), "hex8_2p 4")
         assert mentions(show("hex8_2p", "--move", "9", code=2), 2)
+        assert mentions(show("hex8_2p", "2").splitlines()[0], 12), "the moves of the random opening count"
+        assert "x.." in show("hex8_2p", "2", "--move", "12")
+        assert show("hex8_2p", "2", "--move", "1") == show("hex8_2p", "2", "--move", "11")
     assert asked[:3] == [("2", 2), ("1", 2), ("1", 1)]
 
 

@@ -113,13 +113,13 @@ def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: Voter, tmp_pa
     assert voter.machine.state.template("probe") == replace(before, argv=("other",))
 
 
-def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any) -> None:
+def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, voter: Voter) -> None:
     def price_after(field: str) -> float | None:
         cli("settings", "change", "machine/gpu-1", field)
         machine = json.loads(cli("settings", "show", "machine/gpu-1", "--json"))["value"]
         return float(machine["price_per_hour"]) * 100 if "price_per_hour" in machine else machine["cents"]
 
-    cli("feature-level", "3")
+    voter.run(UPGRADED, RaiseFeatureLevel(3))
     assert price_after("cents=200") == 200
     assert "4" in cli("settings", "change", "machine/gpu-1", "cents=38.5", code=1)
     cli("feature-level", "4")

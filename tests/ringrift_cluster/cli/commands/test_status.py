@@ -15,12 +15,12 @@ from ringrift_cluster.cli.commands.history import parse_day
 from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.event_kinds import KINDS
-from ringrift_cluster.protocol.status import GpuSummary, JobsHealth, LoopStatus, Status, SyncHealth
+from ringrift_cluster.protocol.status import JobsHealth, LoopStatus, Status, SyncHealth
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.schema.cluster import Event
-from statemachine.types import Needs, PeerFacts
+from statemachine.types import Gpu, Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
 from tests.support.messages import mentions
@@ -122,12 +122,14 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
     assert "--check" in next(line for line in cli("status").splitlines() if line.startswith("!"))
 
 
-def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, url: str, voter: Voter) -> None:
+def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, voter: Voter) -> None:
+    facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-1", memory_bytes=2**34),))
+    voter.run(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", facts))
     voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
-    voter.run(PlaceWork("w", "gpu-1", 1, gpus=("GPU-0",)))
-    with Client(url) as client:
-        assert client.status().gpus == GpuSummary(total=1, allocated=1, starting=1, utilization_percent=0)
-    assert mentions(cli("status"), "0 running 1 starting allocated utilization")
+    voter.run(PlaceWork("w", "gpu-2", 1, gpus=("GPU-1",)))
+    lines = cli("status").splitlines()
+    assert any("0 running, 1 starting" in line for line in lines)
+    assert any(mentions(line, "1 allocated 2 utilization 0") for line in lines)
 
 
 def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> None:
