@@ -41,7 +41,9 @@ def uninstall_node(call: CliContext, machines: Machines, host: str, *, purge: bo
     entry = next((view for view in fleet.machines if view.name == target.name), None)
     installation = _inspect(machines, target)
     node = installation["node_id"]
-    if entry is not None and not target.is_at(entry.machine) and not installation["installed"]:
+    view = _read_node(client, node)
+    is_alive = view is not None and view.peer.status is PeerStatus.ALIVE
+    if not installation["installed"] and (not target.is_at(entry.machine) if entry is not None else is_alive):
         # Only the data of an earlier node is left here, and the name now belongs to another machine.
         _delete_installation(machines, target, installation, purge=purge)
         return

@@ -211,7 +211,9 @@ def test_uninstall_removes_the_node_its_token_and_its_inventory_entry(site: Site
     assert state.tokens["node:gpu-1"].ended
     assert (site.folder / "gpu-1/data").is_dir()
     # The name now belongs to another machine, whose node the purge of the old machine must not affect.
-    site.voter.run(steps.node("gpu-1", feature_level=4), steps.setting("machine/gpu-1", Machine("127.0.0.2")))
+    site.voter.run(steps.node("gpu-1", feature_level=4))
+    site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1")
+    site.voter.run(steps.setting("machine/gpu-1", Machine("127.0.0.2")))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1", "--purge")
     assert not (site.folder / "gpu-1").exists()
     assert not state.peers["gpu-1"].draining
