@@ -53,11 +53,9 @@ def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
         yield Pool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
 
 
-def best_allocation(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
-    """Return the best allocation for a work item on one node or on several, or None if there is none."""
+def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
+    """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
-    if needs.nodes == 1:
-        return offers.best(state, demand, item)
     candidates: dict[Pool, list[_Candidate]] = defaultdict(list)
     for name, peer in offers.peers.items():
         for pool, pool_peer in node_pools(peer, needs):

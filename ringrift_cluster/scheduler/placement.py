@@ -212,7 +212,10 @@ class SchedulingPass:
         )
         if demand in unmet:
             return None
-        allocation = gang_selection.best_allocation(self.state, self._offers, demand, item)
+        if demand.needs.nodes == 1:
+            allocation = self._offers.best(self.state, demand, item)
+        else:
+            allocation = gang_selection.best_gang(self.state, self._offers, demand, item)
         if allocation is None:
             unmet.add(demand)
         return allocation
@@ -256,9 +259,11 @@ class SchedulingPass:
 
     def give(self, item: Work, allocation: Allocation) -> list[Job]:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
-        jobs = [placeholder_job(self.state, item, part.peer.peer, part.gpus) for part in allocation.parts]
-        for job in jobs:
+        jobs = []
+        for part in allocation.parts:
+            job = placeholder_job(self.state, item, part.peer.peer, part.gpus)
             self._offers.plan(job.peer, [*self._offers.jobs(job.peer), job])
+            jobs.append(job)
         self.given[item.work] = allocation
         if not allocation.jobs:
             self._live[item.spec.work_type, item.spec.config] += 1

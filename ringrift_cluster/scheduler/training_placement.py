@@ -110,8 +110,10 @@ def best_reservation(
     state: State, offers: OfferCache[ReservationDemand], demand: ReservationDemand, item: Work
 ) -> Allocation | None:
     """Return the resources that a work item takes or reserves. A gang that must wait becomes its network's only one."""
-    allocation = gang_selection.best_allocation(state, offers, demand, item)
-    if allocation is not None and allocation.gang and allocation.jobs:
+    if demand.needs.nodes == 1:
+        return offers.best(state, demand, item)
+    allocation = gang_selection.best_gang(state, offers, demand, item)
+    if allocation is not None and allocation.jobs:
         offers.reserved_networks.add(gang_network(allocation.peer))
     return allocation
 
