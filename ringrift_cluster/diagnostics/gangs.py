@@ -71,7 +71,7 @@ def explain_unplaced_gang(
     name = f"{pool.network} ({pool.gpu_model})" if pool.gpu_model else pool.network
     text = f"the item needs {needs.nodes} nodes on one gang network, and the closest is {name}"
     if len(suitable[pool]) < needs.nodes:
-        shortage = f"only {len(suitable[pool])} of its nodes could run the item; add nodes or change the item's needs"
+        shortage = f"{len(suitable[pool])} of its nodes could run the item; add nodes or change the item's needs"
         return text, [Obstacle("gang_size", shortage), *filter(None, map(permanent_obstacle, pools[pool]))]
     waits_for_turn = [Obstacle("turn", "other items are scheduled first")]
     return f"{text} with {free_counts[pool]} free", busy[pool] or waits_for_turn
