@@ -139,6 +139,18 @@ fleet: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hou
 scripts: $(STAMP) ## run the shipped templates against a RingRift checkout (CHECKOUT=DIRECTORY SCRIPTS_PYTHON=INTERPRETER)
 	$(BIN)/python -m tests.checkout $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
 
+# KataGo's shuffler needs an older NumPy, so its scripts get an environment that shares all other packages with ours.
+.cache/katago/ready: | $(STAMP)
+	micromamba create --yes --quiet --prefix $(abspath $(@D))/engine --override-channels --channel conda-forge 'katago=1.16.4=cpu*'
+	$(BIN)/python -m venv --clear $(@D)/venv
+	$(@D)/venv/bin/python -m pip install --quiet 'numpy<2.3'
+	$(BIN)/python -c 'import pathlib, torch; print(pathlib.Path(torch.__file__).parents[1])' \
+		> "$$($(@D)/venv/bin/python -c 'import site; print(site.getsitepackages()[0])')/shared.pth"
+	@touch $@
+
+katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micromamba (CHECKOUT=DIRECTORY of KataGo v1.16.4)
+	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.katago $(CHECKOUT) $(<D)/venv/bin/python
+
 simulate: $(STAMP) ## simulate the cluster in virtual time with injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(LONG_TESTS)

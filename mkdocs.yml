@@ -54,6 +54,7 @@ nav:
   - Training guides:
       - training/integrate-engine.md
       - training/stage-commands.md
+      - training/pipeline-stages.md
       - training/update-code.md
       - training/import.md
       - training/download.md
@@ -66,6 +67,7 @@ nav:
       - training/engine-tests.md
       - training/searches.md
       - training/experiments.md
+      - training/katago.md
       - training/ringrift.md
       - training/command-line.md
       - training/python-client.md

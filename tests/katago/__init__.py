@@ -1,0 +1,1 @@
+"""Runs the KataGo example; see `make katago`."""
