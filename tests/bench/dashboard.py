@@ -1,6 +1,6 @@
 """Measures the size of the dashboard's first load, and the load that open dashboards put on an idle voter.
 
-    python -m tests.bench dashboard
+    python -m tests.bench.dashboard [--machines 500] [--pages 50] [--seconds 120] [--view strength]
 
 The cluster has simulated machines that are assigned jobs but never start them, and it is paused before the measurement.
 A real browser keeps the dashboard open. Many concurrent clients then replay its API requests, each from a different
@@ -90,7 +90,7 @@ async def replay(url: str, requests: list[Request], pages: int, seconds: float) 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.bench dashboard", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.bench.dashboard", description=__doc__)
     parser.add_argument("--machines", type=int, default=500)
     parser.add_argument("--pages", type=int, default=50)
     parser.add_argument("--seconds", type=float, default=120)
