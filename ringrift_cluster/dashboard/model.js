@@ -4,7 +4,7 @@ import { h, table } from "./dom.js";
 import { recordPath } from "./api.js";
 import { withModelDefaults } from "./api_defaults.js";
 import { intervalBar, sprtBar } from "./chart.js";
-import { formatMoney } from "./cost.js";
+import { formatCost, hasPrice } from "./cost.js";
 import { modelButton } from "./download.js";
 import { abTestLink, describeAbTest } from "./experiments.js";
 import { describeMatch, gatingLink } from "./gauntlets.js";
@@ -13,7 +13,6 @@ import { capitalize, formatBytes, formatDuration, formatEloDifference, formatLis
 
 const MAX_ANCESTORS = 5;
 const MAX_GAME_FILES = 8;
-const HOUR_MS = 3_600_000;
 // Parameters that differ for every training job, and so are not reported as changes.
 const PER_JOB_PARAMS = ["seed", "games_seen"];
 
@@ -62,8 +61,8 @@ function describeTrainingData({ window }, createdMs, names) {
 }
 
 function describeCost({ cost: usage }) {
-  if (usage.unpriced_ms >= usage.machine_ms) return null;
-  return `${formatMoney(usage.cent_ms / HOUR_MS)}${usage.unpriced_ms ? `, plus ${formatDuration(usage.unpriced_ms)} on machines without a price` : ""}`;
+  if (!hasPrice(usage)) return null;
+  return `${formatCost(usage)}${usage.unpriced_ms ? `, plus ${formatDuration(usage.unpriced_ms)} on machines without a price` : ""}`;
 }
 
 function provenance({ model, derivation, names, missing }, parents, file) {

@@ -5,7 +5,7 @@ import { sparkline, timeTicks } from "./chart.js";
 import { read, recordPath } from "./api.js";
 import { withPeerDefaults } from "./api_defaults.js";
 import { withParams } from "./address.js";
-import { formatMoney } from "./cost.js";
+import { describeCostPeriod, formatCost, hasPrice, priceCommand } from "./cost.js";
 import { capacityUnit, formatHourlyPrice } from "./nodes.js";
 import { hasScope, readCached, store, toLocalTime } from "./polling.js";
 import { formatBytes, formatDuration, formatTime, join, number, pluralize, shortenDigests } from "./text.js";
@@ -135,7 +135,7 @@ export const node = {
     const [{ peer, jobs, why }, { rows: [row] }, finishedJobs, history, costs] = await Promise.all([
       readCached(recordPath("peers", name), 4, 14), readCached(withParams("search/nodes", { node: name }), 4, 14), readFinishedJobs(name),
       readCached(`metrics/history?series=${encodeURIComponent(series)}&step=1800`, 60).catch(() => null),
-      readCached("costs", 600).catch(() => null),
+      readCached("costs?rows=false", 120, 600).catch(() => null),
     ]);
     if (peer.status === "alive" && peer.facts.gpus?.length) readGpuMemory(name);
     return { peer: withPeerDefaults(peer), row, jobs, why, ended: finishedJobs, history, costs };
@@ -145,8 +145,7 @@ export const node = {
     const from = Math.max(now - DAY_MS, Math.min(peer.joined_at_ms, ...finishedJobs.map((job) => job.granted_at_ms), now - 60_000));
     const rows = timelineRows(peer, [...finishedJobs, ...jobs], from);
     const { facts } = peer;
-    const costRows = (costs?.rows ?? []).filter((costRow) => costRow.node === name);
-    const sum = (field) => costRows.reduce((total, { cost }) => total + cost[field], 0);
+    const { bill, idle } = costs?.nodes.find((entry) => entry.node === name) ?? {};
     return [
       h("header", { class: "view-header" }, h("h1", null, heading(row)),
         hasScope("admin") && (row.capacity > 0 || peer.draining) && h("a", { class: "button", href: `#drain/${encodeURIComponent(name)}` }, peer.draining ? "Undrain …" : "Drain …")),
@@ -160,10 +159,10 @@ export const node = {
           facts.gpus.length > 0 && [h("h2", null, "Measured GPU utilization"), gpuTable(peer, jobs, gpuMemory.name === name ? gpuMemory.gpus : {})],
           h("h2", null, jobs.length ? pluralize(jobs.length, "active job") : "No active jobs", h("small", null, h("a", { href: withParams("#jobs", { node: name }) }, "All jobs of this node"))),
           h("ul", null, jobs.map((job) => h("li", null, h("a", { href: `#job/${encodeURIComponent(job.job)}` }, job.job), h("span", { class: "dim" }, ` for ${formatDuration(now - job.granted_at_ms)}`))))),
-        h("section", null, h("h2", null, sum("cent_ms") ? `Cost in the last 24 hours: ${formatMoney(sum("cent_ms") / 3_600_000)}` : "Node details"),
+        h("section", null, h("h2", null, bill && hasPrice(bill) ? `${formatCost(bill)} in ${describeCostPeriod(costs)}` : "Node details"),
           h("dl", null, [
-            ["Price", formatHourlyPrice(row) || withInlineCode(`not set; to set it, run \`ringrift-node settings change machine/${name} cents=N\``)],
-            ["Usage", costRows.length > 0 && `${formatDuration(sum("machine_ms"))} of machine time in the last 24 hours`],
+            ["Price", formatHourlyPrice(row) || (row.capacity > 0 && withInlineCode(`not set; to set it, run ${priceCommand(name)}`))],
+            ["Idle", bill && row.capacity > 0 && join([`${formatDuration(idle.machine_ms)} of ${formatDuration(bill.machine_ms)} of machine time`, hasPrice(idle) && formatCost(idle)])],
             ["Last heartbeat", formatTime(toLocalTime(peer.heard_at_ms))],
             ["Hardware", join([facts.gpus.length > 0 && row.hardware, pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
             ["Disk", facts.disk_bytes > 0 && `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`],

@@ -29,7 +29,7 @@ const SOURCES = {
   champions: { title: "ratings", path: "elo/history?champions=true&most=200", minIntervalS: 20, maxIntervalS: 300 },
   tests: { title: "gating matches", path: "gauntlet/results?status=running&limit=12", minIntervalS: 14, maxIntervalS: 120 },
   pipeline: { title: "pipeline status", path: "pipeline/status", minIntervalS: 30, maxIntervalS: 60 },
-  costs: { title: "costs", path: "costs", minIntervalS: 120, maxIntervalS: 600 },
+  costs: { title: "costs", path: "costs?rows=false&nodes=false", minIntervalS: 120, maxIntervalS: 600 },
   tournaments: { title: "tournaments", path: "tournament/list?limit=6", minIntervalS: 30, maxIntervalS: 120 },
   searches: { title: "parameter searches", path: "cmaes/status?limit=6", minIntervalS: 30, maxIntervalS: 120 },
 };
@@ -50,9 +50,6 @@ const isNotable = ({ kind }) => !/^(Work(Queued|Claimed|Started|Completed|Return
 
 /** For each source: when it was last requested and received, the last event at that time, and the last error. */
 const fetches = {};
-
-/** Return when a source was last received, on the browser's clock. */
-export const receivedAtMs = (name) => fetches[name]?.receivedMs;
 
 /** Return the sources whose last request failed, as {title, receivedMs, error}. */
 export const failedSources = (sources) => sources.filter((name) => fetches[name]?.error).map((name) => ({ ...fetches[name], title: SOURCES[name].title }));

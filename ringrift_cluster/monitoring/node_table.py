@@ -69,6 +69,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
             unreachable,
             _mean_utilization(alive),
         ),
+        currency=state.billing.currency,
         by_state=dict(Counter(row.state for row in rows)),
         unreachable={
             peer.peer: peer.heard_at_ms

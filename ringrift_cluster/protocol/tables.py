@@ -149,6 +149,8 @@ class NodeSummary(Struct, frozen=True):
     #: The cluster time at which the table was computed. In a large cluster, the table is cached for some seconds.
     at_ms: int
     capacity: Capacity
+    #: The ISO 4217 code of the currency of the prices.
+    currency: str
     by_state: dict[str, int]
     #: The nodes that should be running but miss heartbeats, each with the time of its last heartbeat.
     unreachable: dict[str, int]

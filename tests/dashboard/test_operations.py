@@ -22,10 +22,11 @@ from executors.jobs.job_dir import JobDir
 from executors.tracking.recorder import FOLDER, run_folder
 from executors.tracking.tensorboard import ScalarPoint, encode_points, file_header
 from ringrift_cluster.api.app import create_app
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input
-from tests.dashboard.page import DIALOG, Page
+from tests.dashboard.page import DIALOG, Page, numbers
 from tests.dashboard.test_everywhere import TOO_WIDE
 from tests.support.feeding import Voter, services_of
 from tests.support.fleet import Fleet
@@ -62,6 +63,7 @@ def data_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def fleet() -> Fleet:
     simulation = Fleet(peers=1, slots=6)
+    simulation.apply(ChangeSetting(f"machine/{NODE}", '{"cents":20000}'))
     while simulation.state.totals.get(GAME) is None or simulation.state.totals[GAME].training_jobs < 2:
         simulation.turn()
     return simulation
@@ -82,7 +84,10 @@ def url(fleet: Fleet, data_dir: Path, browser: webdriver.Chrome) -> Iterator[str
     bodies = {
         "branches/start": {"parent": GAME, "name": "slow", "changes": {"training.stage.params.learning_rate": 3e-4}},
         "abtest/create": {
-            "test_id": "deeper", "config": GAME, "model_a": "champion", "model_b": "random",
+            "test_id": "deeper",
+            "config": GAME,
+            "model_a": "champion",
+            "model_b": "random",
             "sprt": {"elo0": 0, "elo1": 10},
         },
         "tournament/start": {"tournament_id": "cup", "config": GAME, "players": "champion,heuristic,random"},
@@ -257,6 +262,14 @@ def test_a_replay_counts_the_opening_and_marks_the_winning_line(page: Page, url:
     assert (page.numbers("h1"), page.numbers(".steps-of-game")) == ([1, 7], [5, 7])
     page.press("END")
     assert (page.count(".highlight"), page.count(".coordinate")) == (3, 6)
+
+
+def test_the_cost_rows_add_up_to_the_bill(page: Page, url: str) -> None:
+    page.open(url)
+    bill = numbers(page.wait("USD", "#cost h2"))[0]
+    *job_costs, idle_cost = (numbers(text)[0] for text in page.texts("#cost td:nth-child(3)"))
+    assert sum(job_costs) + idle_cost == pytest.approx(bill, abs=0.05)
+    assert bill > idle_cost > 0.05
 
 
 def test_data_that_cannot_be_refreshed_is_kept_and_labelled(page: Page, url: str) -> None:
