@@ -64,9 +64,9 @@ export async function readRuns(configs, limit) {
 
 export const hasCurves = (run) => Object.keys(run.response?.losses ?? {}).length > 0;
 
-/** Return a curve's points. A missing value leaves a gap. */
+/** Return a curve's points. There is a gap at a missing value, and between runs unless each has a single value. */
 export const curvePoints = ({ steps, values }, offset = 0) =>
-  steps.map((step, index) => ({ x: offset + step, y: values[index], mark: steps.length < 2, gap: index === 0 || values[index - 1] === null })).filter((point) => point.y !== null);
+  steps.map((step, index) => ({ x: offset + step, y: values[index], mark: steps.length < 2, gap: (index === 0 && steps.length > 1) || values[index - 1] === null })).filter((point) => point.y !== null);
 
 /** Smooth points with an exponential moving average that is corrected for its bias at the start. */
 export function smooth(points, weight) {

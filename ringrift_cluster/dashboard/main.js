@@ -149,6 +149,8 @@ addEventListener("poll", pollAndDraw);
 addEventListener("draw", draw);
 addEventListener("resize", draw);
 addEventListener("hashchange", () => {
+  // The skip link must not replace the view's address, which holds its filters.
+  if (location.hash === "#main") history.replaceState(null, "", view.address);
   const previousPath = view.path;
   if (!selectView()) return;
   draw();

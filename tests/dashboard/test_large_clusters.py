@@ -19,6 +19,9 @@ def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(
         page.until(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
         requests = page.run("return performance.getEntriesByType('resource').map((entry) => entry.name)")
         assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
+        page.wait_until_loaded()
+        sizes = page.run("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
+        assert 0 < sum(sizes) < 300_000, "the size of the first load"
         games = page.run("return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)")
         assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
         page.follow("#nodes", "nav")
