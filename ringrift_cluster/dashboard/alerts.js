@@ -39,6 +39,7 @@ function addNodeAlerts(addAlert, status) {
   if (unreachable.length) {
     const since = formatTime(toLocalTime(Math.min(...unreachable.map((name) => lastHeartbeats[name]))));
     addAlert(`No heartbeat from ${formatList(unreachable)} since ${since}`,
+      (downVoters.length ? "A node that was connected to an unreachable voter misses heartbeats until it has reconnected. " : "") +
       "Jobs on an unreachable node are rescheduled on other nodes. Check that the machine is up, then restart its node. To restart it over SSH, run `ringrift-node fleet update --restart`.",
       { view: ["#nodes?state=unreachable", "Show the nodes"] });
   }

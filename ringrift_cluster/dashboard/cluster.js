@@ -48,8 +48,7 @@ export const cluster = {
   isLiveWithoutLeader: true,
   sources: () => [],
   async load() {
-    // Every request makes the node query all voters, so poll slowly while the cluster is quiet and has a leader.
-    const [quorum, featureLevel] = await Promise.all([readCached("raft/quorum", 4, store.status.leader_id ? 14 : 4), readCached("admin/feature-level", 60)]);
+    const [quorum, featureLevel] = await Promise.all([readCached("raft/quorum", 4), readCached("admin/feature-level", 60)]);
     return { quorum, featureLevel };
   },
   draw(_, { quorum, featureLevel }) {
