@@ -6,6 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
+import httpx
 import pytest
 
 from ringrift_cluster.api.app import create_app
@@ -59,6 +60,8 @@ def test_the_generated_client_has_every_operation_and_works(services: Services, 
     (tmp_path / "config.yaml").write_text(CONFIG)
     with served(create_app(services)) as url:
         options = ("--meta", "none", "--output-path", "generated", "--config", "config.yaml", "--fail-on-warning")
-        run(TOOLS / "openapi-python-client", "generate", "--url", f"{url}/openapi.json", *options)
+        # The generator's own download times out after 5 s, which is too short on a busy machine.
+        (tmp_path / "openapi.json").write_bytes(httpx.get(f"{url}/openapi.json", timeout=120, trust_env=False).content)
+        run(TOOLS / "openapi-python-client", "generate", "--path", "openapi.json", *options)
         operations = run(TOOLS / "python", "-c", PROGRAM, url).split()
     assert len(operations) == len(ENDPOINTS)
