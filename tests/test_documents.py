@@ -254,7 +254,7 @@ def test_every_link_leads_to_a_file_and_a_heading_there(document: Path) -> None:
 
 def served(method: str, path: str) -> bool:
     """Return whether a path or its template is in the route table. An empty method matches any method."""
-    if path == "/openapi.json":
+    if path in ("/openapi.json", "/docs"):
         return method in ("", "GET")
     for endpoint in ENDPOINTS:
         pattern = re.sub(r"\\\{\w+(:any)?\\\}", lambda m: ".+" if m[1] else "[^/]+", re.escape(endpoint.path))

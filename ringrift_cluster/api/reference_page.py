@@ -25,7 +25,7 @@ nav li { padding: 0.15rem 0 }
 h2 { margin-top: 2.5rem }
 h3 { font-size: 1rem; margin-bottom: 0.25rem }
 details { border: 1px solid var(--line); border-radius: 4px; margin: 0.4rem 0 }
-details > div { padding: 0 0.75rem 0.75rem }
+details > div { padding: 0 0.75rem 0.75rem; scroll-margin-top: 4rem }
 summary { background: var(--shade); padding: 0.4rem 0.75rem; cursor: pointer }
 summary code { font-weight: bold; margin-right: 0.5rem }
 dl { display: grid; grid-template-columns: fit-content(40%) 1fr; margin: 0 }

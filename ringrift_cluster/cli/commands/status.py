@@ -14,7 +14,7 @@ from ringrift_cluster.cli.render.branch_rows import config_label, group_under_pa
 from ringrift_cluster.cli.render.format import format_count, format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.protocol.peers import GpuView, PeerFilter
+from ringrift_cluster.protocol.peers import GpuView
 from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
 from statemachine.schema.peers import Peer
@@ -39,7 +39,7 @@ def status(
         cluster_status, unreachable = client.status(), list[Peer]()
         checked_status = _with_reachable_voters(client, cluster_status) if check or not call.as_json else cluster_status
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
-            peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
+            peers = [*client.peers(status="dead").peers, *client.peers(status="suspect").peers]
             unreachable = [peer for peer in peers if not peer.may_be_absent]
         call.emit(cluster_status, lambda _: format_cluster_status(checked_status, unreachable, client.gpus().gpus))
     if check and list_problems(checked_status, unreachable):
