@@ -90,6 +90,7 @@ nav:
       - operations/security.md
       - operations/dashboard.md
       - operations/monitoring.md
+      - operations/costs.md
       - operations/doctor.md
       - operations/backup.md
       - operations/upgrading.md
