@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -206,12 +207,17 @@ def has_own_token(data_dir: Path) -> bool:
 
 
 def readable_by_others(*paths: Path | None) -> list[Path]:
-    """Return the files that users other than the owner can access."""
+    """Return the files that users other than the owner can access. Root may let the node's group read a file."""
     return [path for path in paths if path is not None and _is_readable_by_others(path)]
 
 
 def _is_readable_by_others(path: Path) -> bool:
     try:
-        return path.is_file() and bool(path.stat().st_mode & 0o077)
+        if not path.is_file():
+            return False
+        status = path.stat()
     except OSError:
         return False  # The error is reported when the file is read.
+    # Kubernetes mounts a Secret as root and lets the pod read it through its group. The node cannot change that mode.
+    is_granted_by_root = status.st_uid == 0 and os.geteuid() != 0 and status.st_gid == os.getegid()
+    return bool(status.st_mode & (0o037 if is_granted_by_root else 0o077))
