@@ -16,6 +16,9 @@ FOLDER = Path(__file__).parents[2] / "deploy"
 PURPOSES = {
     "node.example.toml": "node configuration file with every setting",
     "ringrift-node.service": "systemd unit for a node",
+    "Dockerfile": "container image for voters and followers",
+    "compose.yaml": "Docker Compose file with three voters and a follower",
+    "kubernetes": "Kubernetes manifest",
     "grafana": "Grafana dashboard",
     "prometheus": "Prometheus alert rules, or their tests",
     "providers": "autoscaling provider that launches machines",
@@ -28,8 +31,8 @@ def examples(
 ) -> None:
     """Print example configuration and monitoring files.
 
-    The examples include a node configuration file, a systemd unit, alert rules, Grafana dashboards and job templates.
-    To save one, run `ringrift-node examples node.example.toml > node.toml`.
+    The examples include a node configuration file, a systemd unit, container files, alert rules, Grafana dashboards
+    and job templates. To save one, run `ringrift-node examples node.example.toml > node.toml`.
     """
     paths = {
         path.relative_to(FOLDER).as_posix(): path for top in PURPOSES for path in _list_example_files(FOLDER / top)

@@ -1,0 +1,39 @@
+# An image for voters and followers. Build it from the root of the repository:
+#
+#     docker build -f deploy/Dockerfile -t ringrift-cluster .
+
+# A Debian or Ubuntu image whose python3 package is version 3.11 or newer.
+ARG BASE=docker.io/library/debian:bookworm-slim
+FROM ${BASE}
+
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ca-certificates python3 python3-venv \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 10001 ringrift \
+    && useradd --uid 10001 --gid 10001 --home-dir /data --no-create-home --no-log-init ringrift \
+    && install -d -o 10001 -g 10001 /data \
+    && python3 -m venv /opt/ringrift/venv
+ENV PATH=/opt/ringrift/venv/bin:$PATH
+
+# Comma-separated package extras. With an empty value, the image has no torch and cannot run the built-in workloads.
+ARG EXTRAS=workloads
+# The package index of another build of torch, such as https://download.pytorch.org/whl/cpu.
+ARG TORCH_INDEX=
+COPY . /usr/src/ringrift-cluster
+RUN cd /usr/src/ringrift-cluster \
+    && if [ -n "$TORCH_INDEX" ]; then \
+        pip install --no-cache-dir --no-deps --index-url "$TORCH_INDEX" -c constraints.txt torch; \
+    fi \
+    && pip install --no-cache-dir -c constraints.txt ".${EXTRAS:+[$EXTRAS]}" \
+    && rm -rf /usr/src/ringrift-cluster
+
+# The node writes only below /data, so the root file system can be read-only.
+ENV HOME=/data TMPDIR=/data RINGRIFT_DATA_DIR=/data/node NVIDIA_DRIVER_CAPABILITIES=compute,utility
+VOLUME /data
+WORKDIR /data
+# Kubernetes can verify runAsNonRoot only for a numeric user.
+USER 10001:10001
+EXPOSE 8770 8771
+# As PID 1, the node reaps orphaned processes and forwards signals, so it needs no init program.
+ENTRYPOINT ["ringrift-node"]
+CMD ["serve"]
