@@ -175,6 +175,17 @@ sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, 
 slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
 	tests/slurm/isolate.sh $(BIN)/python -m pytest -q --long slurm tests/slurm $(ARGS)
 
+containers: $(STAMP) ## build the image and run the Compose services and Kubernetes pods from it; needs root, buildah, debootstrap and bubblewrap
+	tests/containers/build_image.sh .venv-containers
+	tests/containers/isolate.sh .venv-containers $(BIN)/python -m pytest -q --long containers tests/containers $(ARGS)
+
+manifests: $(STAMP) .venv-manifests/bin/kubectl ## validate the manifests with kube-apiserver and Docker Compose; downloads with micromamba
+	PATH="$(CURDIR)/.venv-manifests/bin:$$PATH" $(BIN)/python -m pytest -q --long manifests tests/containers
+
+.venv-manifests/bin/kubectl:
+	micromamba create --quiet --yes --prefix $(CURDIR)/.venv-manifests --channel conda-forge \
+		docker-compose etcd kubernetes-client kubernetes-server
+
 gang: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
 	$(BIN)/python -m pytest -q --long gang tests/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
 

@@ -85,6 +85,8 @@ nav:
       - operations/ssh-hosts.md
       - operations/autoscaling.md
       - operations/slurm.md
+      - operations/docker.md
+      - operations/kubernetes.md
       - operations/storage.md
       - operations/retention.md
       - operations/security.md
