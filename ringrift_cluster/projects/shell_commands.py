@@ -26,7 +26,8 @@ _WORD_SEPARATORS = frozenset(" \t\n;&|<>()")
 _BASH_PRELUDE = "set -eo pipefail; trap 'exit 143' TERM"
 
 _COMMAND_START = r"(?:^|[;&|(]|\b(?:then|do|else) )[ \t]*"
-_CHANGES_SHELL = re.compile(rf"{_COMMAND_START}(?:(?:\.|source|export|unset) |\w+=\S*[ \t]*$)", re.MULTILINE)
+#: Matches a command whose effect is lost unless the later commands run in the same shell.
+_CHANGES_SHELL = re.compile(rf"{_COMMAND_START}(?:(?:\.|source|export|unset|eval|ulimit|umask) |\w+=)", re.MULTILINE)
 #: Matches a command that creates a virtual environment, and captures its arguments.
 _CREATES_ENVIRONMENT = re.compile(
     rf"(?:-m +(?:venv|virtualenv)|{_COMMAND_START}(?:\S*/|uvx +|pipx +run +)?virtualenv|\buv +venv)(?!\S)([^;&|<>\n]*)"

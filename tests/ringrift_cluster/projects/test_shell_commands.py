@@ -128,7 +128,10 @@ def test_a_build_stops_at_the_first_failure(run: str | tuple[str, ...], tmp_path
     assert not (tmp_path / "built").exists()
 
 
-@pytest.mark.parametrize("activate", [". ./activate", "source ./activate", "true && export A=1", "A=1"])
+@pytest.mark.parametrize(
+    "activate",
+    [". ./activate", "source ./activate", "true && export A=1", "A=1", "A=$(echo 1)", 'eval "$(cat activate)"'],
+)
 def test_build_commands_share_variables_but_start_in_the_project(activate: str, tmp_path: Path) -> None:
     (tmp_path / "activate").write_text("A=1")
     build((activate, "mkdir sub && cd sub", "echo $A > built"), tmp_path)
