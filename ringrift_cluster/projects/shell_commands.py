@@ -150,6 +150,7 @@ def _bash_argv(script: str) -> list[str]:
     variables: dict[str, str] = {}
     repeated: set[str] = set()
     parts = []
+    open_braces: list[str] = []
     for word in _shell_words(script.strip()):
         if any(unit.startswith("{each:") and quote != "#" for unit, quote in word):
             repeated.update(_split_units(word))
@@ -162,7 +163,7 @@ def _bash_argv(script: str) -> list[str]:
                 reference = "${{" + f'{name}+"${name}"' + "}}"
                 parts.append(f"'{reference}'" if quote == "'" else reference)
             else:
-                parts.append(unit if unit in ("{{", "}}") else unit.replace("{", "{{").replace("}", "}}"))
+                parts.append(_escape_braces(unit, [] if quote == "#" else open_braces))
     if len(repeated) > 1:
         raise ValueError(
             f"a script can repeat only one argument, but it has {' and '.join(sorted(repeated))}; "
@@ -172,6 +173,21 @@ def _bash_argv(script: str) -> list[str]:
     # `python` means the project's interpreter, as it does without a shell.
     prelude = f'{_BASH_PRELUDE}; PATH="$(dirname "$1"):$PATH"; shift{assignments}'
     return ["bash", "-c", f"{prelude}\n{''.join(parts)}", "bash", "{python}", *variables, *repeated]
+
+
+def _escape_braces(unit: str, open_braces: list[str]) -> str:
+    """Return a unit of a script as template text, and update the list of unclosed braces.
+
+    `}}` is an escaped brace unless it closes two single braces, as in nested JSON objects or awk blocks.
+    """
+    if unit == "}}" and open_braces[-2:] == ["{", "{"]:
+        del open_braces[-2:]
+        return "}}}}"
+    if unit in ("{", "{{"):
+        open_braces.append(unit)
+    elif unit in ("}", "}}"):
+        del open_braces[-1:]
+    return unit if unit in ("{{", "}}") else unit.replace("{", "{{").replace("}", "}}")
 
 
 def _shell_words(script: str) -> Iterator[list[tuple[str, str]]]:

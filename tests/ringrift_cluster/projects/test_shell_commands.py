@@ -84,6 +84,8 @@ def rendered(script: str, place: Path) -> tuple[str, ...]:
     [
         ("""printf '%s\\n' {text} "<{text}>" '<{text}>'""", [AWKWARD, f"<{AWKWARD}>", f"<{AWKWARD}>"]),
         ('echo "$(printf %s/ {text})"', [f"{AWKWARD}/"]),
+        ("""echo '{"a": {"b": {"c": 1}}}' '{{"a": {{"b": 1}}}}'""", ['{"a": {"b": {"c": 1}}} {"a": {"b": 1}}']),
+        ("f() { echo {{1..2}} | awk '{if ($1) {print $2}}'; }; f", ["2"]),
         ("cat <<END\n{text}\nEND", [AWKWARD]),
         ("X=2  # it's {unknown}\necho ${X} | awk '{print $1}' > {out}/x && cat {out}/x", ["2"]),
         ('for file in --in={each:games}; do basename -- "$file"; done', ["games-0", "games-1"]),
