@@ -58,7 +58,8 @@ class OutputOperations(Resource):
         With `join`, `path` is one file that receives all games, oldest first. This requires a text format such as PGN,
         SGF or JSON Lines. `newest` limits the download to the newest files that contain at least that many games.
         """
-        files = yield from _list_game_files(self.session, config, test_id, kind, newest)
+        suffix = format_suffix(path.name) if join else ""
+        files = yield from _list_game_files(self.session, config, test_id, kind, newest, suffix)
         if not files:
             advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
             raise _not_found(f"{test_id or config} has no stored {kind or 'games'}{advice}")
@@ -85,9 +86,12 @@ def _not_found(detail: str) -> NotFound:
 
 
 def _list_game_files(
-    session: Session, config: str, test_id: str, kind: GamesKind | None, newest: int
+    session: Session, config: str, test_id: str, kind: GamesKind | None, newest: int, suffix: str
 ) -> Flow[list[OutputFile]]:
-    """Return the game files of a test, or else of a config, oldest first."""
+    """Return the game files of a test, or else of a config, oldest first.
+
+    If `suffix` is set, only the games in files of that format count towards `newest`.
+    """
     files, games, after = list[OutputFile](), 0, ""
     while True:
         if test_id:
@@ -105,7 +109,7 @@ def _list_game_files(
             after = listing.next
         for file in page:
             files.append(file)
-            games += max(file.games, 1)
+            games += max(file.games, 1) if suffix in ("", format_suffix(file.path)) else 0
             if 0 < newest <= games:
                 return files[::-1]
         if not after:

@@ -95,6 +95,8 @@ def test_games_of_a_test_are_joined_oldest_first(cli: Any, worker: Worker, here:
     worker.complete("second", {"1.pgn": b"three\r\n\r\n", "1.bin": b"y"}, test="test")
     assert json.loads(cli("abtest", "games", "test", "--out", "test.pgn", "--json"))["games"] == 3
     assert Path("test.pgn").read_bytes() == b"one\n\ntwo\n\nthree\r\n\r\n"
+    cli("abtest", "games", "test", "--out", "test.pgn", "--newest", "2")
+    assert Path("test.pgn").read_bytes() == b"two\n\nthree\r\n\r\n"
     for out in ("test.bin", "test.sgf", "-"):
         cli("abtest", "games", "test", "--out", out, code=1)
     cli("games", "get", CONFIG, "--test", "test", "--out", "all")
