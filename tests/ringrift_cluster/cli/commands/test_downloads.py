@@ -131,6 +131,15 @@ def test_imported_models_keep_their_format(cli: Any, worker: Worker, here: Path)
     assert contents(here) == {name: b"weights", f"new/{name}": b"weights", f"new/{CONFIG}-g2/w.bin": b"w"}
 
 
+def test_a_model_directory_may_contain_blank_marker_files(cli: Any, worker: Worker, here: Path) -> None:
+    Path("net").mkdir()
+    for name, content in {"w.bin": "w", "done": "\n", ".gitkeep": ""}.items():
+        Path("net", name).write_text(content)
+    cli("models", "add", CONFIG, "net")
+    cli("models", "get", CONFIG, "g1", "--out", "copy")
+    assert contents(here / "copy") == contents(here / "net")
+
+
 def test_unusable_models_and_unknown_configs_take_no_generation(cli: Any, voter: Voter, here: Path) -> None:
     cli("settings", "seed", "fleet")
     Path("empty").mkdir()
