@@ -50,7 +50,9 @@ Newest = Annotated[
 
 def is_stream(out: str) -> bool:
     """Return whether `--out` is stdout, a device or a pipe, which cannot be replaced like a file."""
-    return out == STDOUT or Path(out).is_char_device() or Path(out).is_fifo()
+    # The name of a descriptor may be a link to a regular file, and replacing it would replace the link.
+    is_descriptor = out in (STDOUT, "/dev/stdout", "/dev/stderr") or out.startswith("/dev/fd/")
+    return is_descriptor or Path(out).is_char_device() or Path(out).is_fifo()
 
 
 def _is_directory(out: str) -> bool:

@@ -116,6 +116,13 @@ def test_games_of_a_config_are_downloaded(cli: Any, worker: Worker, here: Path) 
     assert sorted(contents(here / f"{CONFIG}-games").values()) == [b"[0]", b"[1]", b"[2]"]
 
 
+def test_a_download_can_go_to_a_descriptor_of_a_regular_file(cli: Any, worker: Worker, here: Path) -> None:
+    worker.complete("item", {"a.txt": b"a"}, "file")
+    with Path("redirected").open("wb") as file:
+        cli("work", "get", "item", "a.txt", "--out", f"/dev/fd/{file.fileno()}")
+    assert contents(here) == {"redirected": b"a"}
+
+
 def test_imported_models_keep_their_format(cli: Any, worker: Worker, here: Path) -> None:
     (file := worker.folder / "net-0.5.bin.gz").write_bytes(b"weights")
     (directory := worker.folder / "net").mkdir()
