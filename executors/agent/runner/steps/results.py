@@ -91,7 +91,7 @@ async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
         template = runner.assignment.template
-        has_state = template is not None and template.state
+        has_state = template is not None and template.state and not runner.job.rank
         report = await context.run_in_disk_pool(
             _store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms, has_state
         )

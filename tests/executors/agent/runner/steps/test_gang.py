@@ -146,3 +146,15 @@ def test_a_node_announces_its_network_only_if_the_interface_has_an_address(
             assert gang_network(member.cluster.state.peers["n1"]) == network
 
     run(test)
+
+
+def test_only_rank_0_stores_its_training_state(tmp_path: Path) -> None:
+    async def test() -> None:
+        code = "import os; open('inputs/state/rank', 'w').write(os.environ['NODE_RANK'])" + MEETS
+        async with pair(tmp_path, program(code, env={"PLACE": ""}, state=True)) as (cluster, _, _):
+            place(cluster, "a", "b")
+            await eventually(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
+            (state,) = cluster.state.jobs["w.1"].outputs
+            assert BlobStore(tmp_path / "artifacts").digests() == {state.digest}
+
+    run(test)
