@@ -195,8 +195,9 @@ def _add_files_to_result(
             f"too many output files: at least {len(outputs)}, but the limit is {MAX_OUTPUTS}; {remedy}"
         )
     moves_metric = {duplicates.MOVES: hashlib.sha256(b"".join(sorted(seen_games))).hexdigest()} if seen_games else {}
-    # Records describe the same games as the other outputs, so they supply only the counts that those lack.
-    all_counts = {**result.counts, **record_counts, **counts}
+    # Records repeat some or all games of the training data, so they supply only the counts that the job lacks.
+    has_training_data = any(output.kind == "games" for output in outputs)
+    all_counts = {**result.counts, **record_counts, **(result.counts if has_training_data else {}), **counts}
     return msgspec.structs.replace(
         result, counts=all_counts, metrics=result.metrics | moves_metric, outputs=tuple(outputs)
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sqlite3
 import zipfile
 from pathlib import Path
@@ -15,6 +16,8 @@ from executors.game_records import counting
 from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir
+from executors.process.shim_client import ExitRecord
+from executors.results.collect import collect_result
 from executors.results.progress import WINDOW_BYTES, ProgressReader
 from executors.types import Progress
 from statemachine.commands.jobs import StopJob
@@ -323,3 +326,13 @@ async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
         gate.touch()
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 60}
+
+
+@pytest.mark.parametrize(("summary", "games"), [(r"(?P<games>\d+) games", 100), ("", 2)])
+def test_a_sample_of_records_does_not_replace_the_reported_count(tmp_path: Path, summary: str, games: int) -> None:
+    (tmp_path / "out").mkdir()
+    for name, text in {"out/rows.bin": "x", "out/sample.sgfs": "a\nb\n", "stdout.log": "100 games\n"}.items():
+        (tmp_path / name).write_text(text)
+    rules = OutputRule("*.bin", "games"), OutputRule("*.sgfs", "records", count="lines", unit="games")
+    result = collect_result(tmp_path, Template(("p",), outputs=rules, summary=summary), ExitRecord(0, 0, ""), "", bytes)
+    assert json.loads(result or "")["counts"] == {"games": games}
