@@ -100,6 +100,8 @@ class _RecorderState(Struct):
     headers: dict[str, str] = {}
     #: The number of times that the event file was replaced.
     revision: int = 0
+    #: The size and checksum of each metrics file that existed before the program started, until it is first read.
+    inherited: dict[str, tuple[int, int]] = {}
 
 
 class LossRecorder:
@@ -125,6 +127,19 @@ class LossRecorder:
             return None
         run = run_folder(data_dir / FOLDER, assignment.job.config, assignment.job.work)
         return cls(folder.path, run, assignment.template)
+
+    def note_inherited_files(self) -> None:
+        """Exclude the losses of earlier runs in files that the program may extend. Call it before the program starts.
+
+        A checkpoint's files are not excluded, because they belong to the same run. Blocks. Raises OSError.
+        """
+        with self._lock:
+            for source in sources.find_metrics_files(self._job_dir, limit=None):
+                if not source.startswith("checkpoint/"):
+                    size = (path := self._job_dir / source).stat().st_size
+                    self._state.inherited[source] = size, sources.checksum_before(path, size)
+            if self._state.inherited:
+                self._save_state()
 
     def look(self, now_s: float, *, ended: bool = False) -> None:
         """Record the losses reported since the last poll. `now_s` is wall-clock time. Blocks. Raises OSError."""
@@ -214,6 +229,11 @@ class LossRecorder:
     # Reading
 
     def _read_loss_reports(self, source: str, ended: bool) -> Iterator[LossReport]:
+        if source in self._state.inherited:
+            size, checksum = self._state.inherited.pop(source)
+            with contextlib.suppress(OSError):
+                if sources.checksum_before(self._job_dir / source, size) == checksum:
+                    self._state.read_to[source] = size
         split = curve_names.split_of_file(source)
         if sources.is_event_file(source):
             yield from self._read_event_file(source, split, ended)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import zlib
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
@@ -15,6 +16,8 @@ PROGRESS = "progress.jsonl"
 MAX_FILES = 16
 #: The maximum number of directory entries examined in each of the searched directories, including subdirectories.
 MAX_ENTRIES = 2_000
+#: The number of bytes that identify the earlier contents of a file.
+CHECKSUM_BYTES = 4096
 #: The directories of a job that are searched completely.
 OUTPUT_DIRECTORIES = ("out", "checkpoint", "inputs/state")
 #: A working directory can hold a whole source tree, so only the subdirectories that trainers commonly use are searched.
@@ -30,8 +33,11 @@ def is_table(path: str) -> bool:
     return path.endswith((".csv", ".tsv"))
 
 
-def find_metrics_files(job_dir: Path) -> list[str]:
-    """Return the relative paths of the metrics files that the job's program has written, likeliest names first."""
+def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str]:
+    """Return the relative paths of the metrics files that the job's program has written, likeliest names first.
+
+    Before the program starts, return the metrics files that it will find.
+    """
     try:
         started_ns = (job_dir / "order.json").stat().st_mtime_ns
     except OSError:
@@ -49,7 +55,14 @@ def find_metrics_files(job_dir: Path) -> list[str]:
             is_new = path.startswith("out/") or entry.stat().st_mtime_ns > started_ns
             if is_new and path not in (PROGRESS, "losses.json") and entry.is_file(follow_symlinks=False):
                 paths.append(path)
-    return sorted(paths, key=lambda path: (not _METRICS_NAME.search(Path(path).name), path))[:MAX_FILES]
+    return sorted(paths, key=lambda path: (not _METRICS_NAME.search(Path(path).name), path))[:limit]
+
+
+def checksum_before(path: Path, offset: int) -> int:
+    """Return a checksum of the bytes that precede an offset, by which a rewritten file is detected. Raises OSError."""
+    with path.open("rb") as file:
+        start = file.seek(max(offset - CHECKSUM_BYTES, 0))
+        return zlib.crc32(file.read(offset - start))
 
 
 def _has_metrics_format(entry: os.DirEntry[str]) -> bool:

@@ -28,7 +28,7 @@ from executors.agent.runner.steps.checkpoint_replication import replicating_chec
 from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
 from executors.agent.runner.steps.gang import apply_member_outcome, discard_local_checkpoint, wait_at_barrier
 from executors.agent.runner.steps.inputs import fetch_inputs
-from executors.agent.runner.steps.losses import record_losses
+from executors.agent.runner.steps.losses import exclude_earlier_losses, record_losses
 from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
 from executors.agent.runner.steps.players import prepare_player_builds, prepare_players
 from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
@@ -81,6 +81,7 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     wait_at_barrier,
     confirm_restart,
     create_job_dir,
+    exclude_earlier_losses,
 )
 #: Steps that run in order after the job process has exited.
 POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] = (

@@ -96,8 +96,22 @@ def test_files_of_earlier_runs_and_inputs_are_ignored(job: Job) -> None:
         job.write(name, "step,loss\n1,0.5\n")
         os.utime(job.folder / name, (2000, 2000) if name == "inputs/games.csv" else (1000, 1000))
     assert job.curves() == {}
-    job.write("inputs/state/log.csv", "2,0.25\n")
-    assert job.curves() == {"loss": [(1, 0.5), (2, 0.25)]}
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "content", "curve"),
+    [
+        ("inputs/state/log.csv", "ab", "2,0.25\n", [(2, 0.25)]),
+        ("tree/logs/log.csv", "ab", "2,0.25\n", [(2, 0.25)]),
+        ("inputs/state/log.csv", "wb", "step,loss\n1,1.5\n2,0.25\n", [(1, 1.5), (2, 0.25)]),
+        ("checkpoint/log.csv", "ab", "2,0.25\n", [(1, 0.5), (2, 0.25)]),
+    ],
+)
+def test_a_curve_has_only_the_rows_of_its_own_run(job: Job, name: str, mode: str, content: str, curve: object) -> None:
+    job.write(name, "step,loss\n1,0.5\n")
+    LossRecorder(job.folder, job.folder / "run", None).note_inherited_files()  # As before a restart of the node.
+    job.write(name, content, mode)
+    assert job.curves() == {"loss": curve}
 
 
 @pytest.mark.parametrize(

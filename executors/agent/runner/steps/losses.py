@@ -4,9 +4,19 @@ from __future__ import annotations
 
 import logging
 
-from executors.agent.runner.steps.step import JobContext, JobOutcome
+from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
 
 log = logging.getLogger(__name__)
+
+
+async def exclude_earlier_losses(runner: JobContext, start: PreparedJob) -> None:
+    """Keep the losses that came with the training state or the code out of this run. A failure is only logged."""
+    if runner.losses is None:
+        return
+    try:
+        await runner.context.run_in_disk_pool(runner.losses.note_inherited_files)
+    except OSError as error:
+        log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)
 
 
 async def record_losses(runner: JobContext, end: JobOutcome | None = None) -> None:

@@ -47,3 +47,20 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             assert [path.name for path in (tmp_path / "n" / "losses" / "other").iterdir()] == ["w"]
 
     run(go)
+
+
+def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: Path) -> None:
+    (tree := tmp_path / "project").mkdir()
+    (tree / "log.csv").write_text("step,loss\n1,0.5\n")
+    # The time is set because it could otherwise equal that of the job's start.
+    code = "import os; open('tree/log.csv', 'a').write('2,0.25\\n'); os.utime('tree/log.csv', (2**32, 2**32))"
+
+    async def go() -> None:
+        async with node(tmp_path / "n") as trainer:
+            trainer.cluster.setting("template/t", program(code, tree=str(tree)))
+            trainer.cluster.add("w", "t", work_type="training")
+            trainer.cluster.place("w", "n1")
+            await eventually(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
+            assert [point.step for point in LossFileReader(tmp_path / "n").points("", "w")] == [2]
+
+    run(go)
