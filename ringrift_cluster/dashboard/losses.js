@@ -2,7 +2,7 @@
 
 import { withParams } from "./address.js";
 import { read, recordPath } from "./api.js";
-import { ACTIVE_JOBS, readCached, store } from "./polling.js";
+import { ACTIVE_JOBS, readCached } from "./polling.js";
 
 const MAX_POINTS = 300;
 const MAX_CONCURRENT_REQUESTS = 3;
@@ -55,7 +55,7 @@ export async function readRuns(configs, limit) {
   while (runsByJob.size > MAX_CACHED_RUNS) runsByJob.delete(runsByJob.keys().next().value);
   const dueRuns = histories.flatMap(({ runs }) => runs).filter((run) => run.nextMs <= Date.now());
   // The curves are stored on the job's node, so they are unavailable while that node is unreachable.
-  const isUnreachable = (run) => Object.hasOwn(store.nodes?.summary.unreachable ?? {}, run.job.node);
+  const isUnreachable = (run) => !run.job.node_alive;
   for (const run of dueRuns.filter(isUnreachable)) run.hasFailed = true;
   queuedRuns = dueRuns.filter((run) => !isUnreachable(run));
   while (queuedRuns.length && requestCount < MAX_CONCURRENT_REQUESTS) fetchQueuedRuns();

@@ -63,6 +63,8 @@ class JobRow(Struct, frozen=True):
     work_type: str
     config: str
     node: str
+    #: Whether the job's node is alive, and so can serve its logs and curves. False for an external worker.
+    node_alive: bool
     status: str
     granted_at_ms: int
     #: The time from the start of the process until the job finished, or until now. 0 if the job has not started.

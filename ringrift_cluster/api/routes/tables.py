@@ -35,6 +35,7 @@ from ringrift_cluster.protocol.tables import (
     WorkTable,
 )
 from statemachine.schema.jobs import LIVE_JOB, Actual, Job
+from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
@@ -85,6 +86,7 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         "duration": duration_ms,
     }
     page, total = await asyncio.to_thread(_select_page, candidates, query, keep, text, sort_keys.get(query.sort))
+    live_nodes = await read_state(call, lambda state: {job.peer for job in page if _is_alive(state, job.peer)})
     rows = [
         JobRow(
             job=job.job,
@@ -92,6 +94,7 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             work_type=job.work_type,
             config=job.config,
             node=job.peer,
+            node_alive=job.peer in live_nodes,
             status=job.actual,
             granted_at_ms=job.granted_at_ms,
             duration_ms=duration_ms(job),
@@ -102,6 +105,10 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         for job in page
     ]
     return JobTable(rows, total, len(candidates))
+
+
+def _is_alive(state: State, node: str) -> bool:
+    return node in state.peers and state.peers[node].status is PeerStatus.ALIVE
 
 
 @router.get("/search/work", dependencies=[READ])
