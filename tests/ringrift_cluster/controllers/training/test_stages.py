@@ -166,3 +166,9 @@ def test_without_a_gate_every_model_is_promoted_and_rated_and_a_regression_alert
     assert [model.status for model in fleet.trained()[:3]] == ["former", "former", "champion"]
     assert not fleet.state.gauntlets
     assert any(alarm.kind == "regression" for alarm in active_alarms(fleet.state)) == alerts
+
+
+def test_an_uploaded_state_never_expires() -> None:
+    fleet = Pipeline(score=0)
+    fleet.apply(RegisterArtifact(digest_of("upload"), 1, TRAINING_STATE, fleet.key, "node-0"))
+    assert fleet.stored_states() == {digest_of("upload")}
