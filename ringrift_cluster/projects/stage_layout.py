@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -112,3 +112,13 @@ def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -
                 if take.name.rstrip("-") != stage_inputs.DATA:
                     return f"{{{take.name.rstrip('-')}}} in [{name}]"
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
+
+
+def warnings_below_level_4(programs: Mapping[str, Template]) -> Iterator[str]:
+    """Yield a warning for each stage that runs below feature level 4, but not as it did in its trial."""
+    for name, program in programs.items():
+        reads_data = chain_placeholders(name, programs)[0] == stage_inputs.DATA
+        if reads_data and stage_inputs.DATA in templates.input_placeholders(program)[1]:
+            yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
+    if "games" in stage_inputs.output_kinds(programs["evaluation"]):
+        yield "warning: until the cluster has feature level 4, the games of [evaluation] enter the training window"

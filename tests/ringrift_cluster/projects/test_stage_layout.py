@@ -17,6 +17,7 @@ from ringrift_cluster.projects.passed_trials import PREFIX, PassedTrials
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from ringrift_cluster.projects.trial_files import StageFile, output_warnings
+from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
 
 SCRIPTS = {
@@ -159,3 +160,15 @@ def test_chosen_sizes_neither_disable_nor_contradict_those_of_the_file(tmp_path:
     partly_measured = ProjectCapabilities(speeds={"evaluation": ProgramSpeed(0.0, 1.0)})
     project = adapt_project_pipeline(load(tmp_path, FILE + table), partly_measured, 2, 2, None)
     assert manifest.build_game_config(project, "go_2p").selfplay.job_ms == job_ms
+
+
+@pytest.mark.parametrize(
+    ("data", "kind", "stages"),
+    [("{data}", "records", []), ("{each:data}", "records", ["training"]), ("{data}", "games", ["evaluation"])],
+)
+def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, stages: list[str]) -> None:
+    programs = dict.fromkeys(("initial", "selfplay", "shuffle"), Template(("program",)))
+    programs["training"] = Template(("train", data))
+    programs["evaluation"] = Template(("match",), outputs=(OutputRule("*", kind),))
+    warnings = "".join(stage_layout.warnings_below_level_4(programs))
+    assert [name for name in programs if f"[{name}]" in warnings] == stages
