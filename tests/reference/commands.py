@@ -76,10 +76,15 @@ def exit_codes_page() -> Iterator[str]:
     yield "## Commands"
     meanings = re.findall(r"(\d+) ([^,.]+)", cli.EXIT_CODES)
     yield table(("Code", "Meaning"), ((number, f"{text[0].upper()}{text[1:]}.") for number, text in meanings))
+    yield paragraph(
+        "After code 4, the request may or may not have taken effect. [Use the command "
+        "line](../training/command-line.md) explains when it is safe to retry."
+    )
     yield "## The node process"
     yield paragraph(
-        "`ringrift-node serve` exits with 0 after a clean shutdown. After a failure, the last line of its log has the "
-        "cause; see [Troubleshooting](../operations/troubleshooting.md)."
+        "`ringrift-node serve` exits with 0 after a clean shutdown, and with 130 or 143 if a second SIGINT or SIGTERM "
+        "interrupts the shutdown. After a failure, the last line of its log has the cause; "
+        "see [Troubleshooting](../operations/troubleshooting.md)."
     )
     comments = constant_comments(lifecycle)
     codes = sorted((value, name) for name, value in vars(lifecycle).items() if name.startswith("EXIT_"))

@@ -15,7 +15,8 @@ runner = CliRunner()
 def test_every_shipped_file_is_listed_and_printed_byte_for_byte() -> None:
     listed = json.loads(runner.invoke(app, ["examples", "--json"]).stdout)
     shipped = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*") if path.is_file()}
-    assert set(listed) == {name for name in shipped if "__pycache__" not in name}
+    # `init` writes the starter project.
+    assert set(listed) == {name for name in shipped if "__pycache__" not in name and not name.startswith("starter/")}
     for name in listed:
         assert runner.invoke(app, ["examples", name]).stdout_bytes == (FOLDER / name).read_bytes()
 
