@@ -191,7 +191,10 @@ def parser() -> Arguments:
         "give two comma-separated engines to set one for each player",
     )
     arg_parser.add_argument(
-        "--opening-plies", type=whole(0, MAX_OPENING_PLIES), default=4, help="minimum number of random opening plies"
+        "--opening-plies",
+        type=whole(0, MAX_OPENING_PLIES),
+        default=4,
+        help="minimum number of random opening plies; with --openspiel, at most a third of a typical game is used",
     )
     arg_parser.add_argument("--batch", type=whole(1, 65536), default=256, help="number of games played concurrently")
     players.add_engine_arguments(arg_parser, simulations=16, temperature=0.25)

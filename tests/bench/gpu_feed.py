@@ -24,8 +24,8 @@ from ringrift_cluster.config.settings_profiles import fleet_hyperparameters
 CONFIG = "square19_2p"
 #: The estimate for 128 channels and 10 blocks: 2,156 MFLOP at 400 TFLOPS plus 23 MB at 3 TB/s for each position.
 POSITIONS_PER_S = 76_000
-#: CPU time to launch one forward pass: 190 operators at 10 microseconds each.
-LAUNCH_S = 190 * 10e-6
+#: CPU time to launch one forward pass: 200 operators, as counted by the profiler on a CPU, at 10 microseconds each.
+LAUNCH_S = 200 * 10e-6
 #: As in `executors.workloads.nn.device_network` for this board, which is not imported because it needs torch.
 PADDING, POSITIONS_PER_PASS = 32, 1440
 OUTPUTS = 1 << 12

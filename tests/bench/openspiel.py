@@ -118,7 +118,7 @@ def losses_against_every_reply(game: OpenSpielGame, player: Engine) -> tuple[int
 def measure(game: OpenSpielGame, model: str, seed: int, *, screen: bool) -> bool:
     """Print the model's results and return whether they meet the targets."""
     player = searching_player(game, model)
-    if game.openspiel == "tic_tac_toe":
+    if game.openspiel == "tic_tac_toe()":
         lost, total = losses_against_every_reply(game, player)
         print(f"  RESULT against every possible opponent: {lost} of {total} games lost", flush=True)
         return not lost

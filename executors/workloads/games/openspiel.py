@@ -59,7 +59,7 @@ class OpenSpielGame:
         from open_spiel.python.observation import make_observation
 
         self.key = key
-        self.openspiel = rules
+        self.openspiel = str(self._game)  # The canonical spelling, which models and shards are checked against.
         self.players: int = self._game.num_players()
         self.actions: int = self._game.num_distinct_actions()
         self.longest: int = min(self._game.max_game_length(), openspiel_rules.MAX_PLIES)

@@ -122,6 +122,11 @@ def test_an_unsupported_game_is_refused_with_the_reason(rules: str, reason: str,
     assert not capfd.readouterr().err
 
 
+def test_spellings_of_a_game_are_the_same_game() -> None:
+    assert load("nim").openspiel == load("nim()").openspiel
+    assert load("mnk(m=4,n=3)").openspiel == load("mnk(n=3,m=4)").openspiel
+
+
 def test_a_missing_package_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyspiel", None)
     with pytest.raises(WorkloadError) as error:
