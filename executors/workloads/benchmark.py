@@ -113,7 +113,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     share = counted.positions / elapsed / alone
     print(
         f"one self-play job: {counted.positions / elapsed:,.0f} positions/s, "
-        f"{plies * args.batch / elapsed:,.0f} moves/s, {counted.positions / max(counted.calls, 1):,.0f} positions per call"
+        f"{plies * args.batch / elapsed:,.0f} moves/s, "
+        f"{counted.positions / max(counted.calls, 1):,.0f} positions per call"
     )
     print(f"share of the network's speed: {share:.0%}")
     if isinstance(network, AsyncNetwork) and share:
