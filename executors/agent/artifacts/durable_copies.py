@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 
 from executors.agent.context import AgentContext
@@ -16,8 +16,8 @@ from statemachine.replica import ReplicaError
 
 log = logging.getLogger(__name__)
 
-#: How long uploads of a job's outputs may keep failing before its result is reported without a second copy.
-STAGING_PATIENCE_S = 120.0
+#: Total pause between failed uploads of a job's outputs after which the job fails. Transfer time does not count.
+STAGING_PATIENCE_S = 600.0
 
 
 async def upload_to_durable_node(context: AgentContext, digest: str, *, staged: bool = False) -> None:
@@ -44,18 +44,21 @@ async def upload_to_durable_node(context: AgentContext, digest: str, *, staged: 
     raise UploadFailed(f"no storage node or voter accepted the upload: {'; '.join(errors) or 'none is alive'}")
 
 
-async def stage_outputs(context: AgentContext, job: str, digests: Iterable[str]) -> None:
-    """Upload a job's outputs before its result is reported, so that a counted result survives the loss of this disk."""
-    for digest in digests:
-        failing_since_s = None
-        for pause_s in Backoff(0.2, 5.0).retry_delays():
-            try:
+async def stage_outputs(context: AgentContext, digests: Sequence[str]) -> None:
+    """Upload a job's outputs before its result is reported, so that a counted result survives the loss of this disk.
+
+    Raises UploadFailed if the uploads keep failing.
+    """
+    waited_s = 0.0
+    for pause_s in Backoff(0.2, 5.0).retry_delays():
+        try:
+            # Each attempt checks all files again, because a node deletes files that the cluster does not list in time.
+            for digest in digests:
                 await upload_to_durable_node(context, digest, staged=True)
-                break
-            except (UploadFailed, ReplicaError, OSError) as error:
-                failing_since_s = failing_since_s or context.clock.boot_s()
-                if context.clock.boot_s() - failing_since_s >= STAGING_PATIENCE_S:
-                    log.warning("event=outputs_not_uploaded job=%s error=%s", job, error)
-                    return
-                log.info("event=send_waits digest=%s error=%s", digest, error)
-                await asyncio.sleep(pause_s)
+            return
+        except (UploadFailed, ReplicaError, OSError) as error:
+            if waited_s >= STAGING_PATIENCE_S:
+                raise UploadFailed(str(error)) from error
+            log.info("event=send_waits digest=%s error=%s", digest, error)
+        await asyncio.sleep(pause_s)
+        waited_s += pause_s

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -24,6 +25,7 @@ from executors.results.outcome import MAX_METRICS, Failure, ResultOutput, Succes
 from executors.storage import directory_archive
 from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobStore
+from executors.storage.upload import UploadFailed
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob
 from statemachine.replica import ReplicaError
@@ -31,6 +33,8 @@ from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
+
+log = logging.getLogger(__name__)
 
 
 async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
@@ -102,12 +106,19 @@ async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
 
 
 async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
-    """On an ephemeral node, upload the outputs to another node before the result is reported."""
+    """On an ephemeral node, upload the outputs to another node before the result is reported.
+
+    If no node accepts them, the job fails, because its result could be counted and then lost with this node's disk.
+    """
     context = runner.context
     if context.options.ephemeral and isinstance(end.report, CompleteJob):
         digests = [output.digest for output in end.report.outputs]
         with context.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
-            await runner.orders.await_interruptible_step(stage_outputs(context, runner.job.job, digests))
+            try:
+                await runner.orders.await_interruptible_step(stage_outputs(context, digests))
+            except UploadFailed as error:
+                log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
+                end.failed(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
 
 
 def _store_outputs(
