@@ -186,7 +186,9 @@ class Departure:
 
     async def _last_copies(self) -> list[Artifact]:
         """Return the files that only this node has, the most valuable and newest first. Raises ReplicaError."""
-        rows = await self._context.read(partial(last_copies.last_copies_on_node, node=self._context.peer))
+        query = partial(last_copies.last_copies_on_node, node=self._context.peer)
+        # A lagging replica may not list the checkpoint that this node has just registered.
+        rows = (await self._context.replica.read(query, consistency=Consistency.LINEARIZABLE)).value
         pending = (row for row in rows if row.digest not in self._uploaded)
         return sorted(pending, key=lambda row: (last_copies.copy_priority(row.kind), -row.created_at_ms))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -13,8 +14,10 @@ import pytest
 
 from executors.agent.artifacts import durable_copies
 from executors.storage.upload import UploadFailed
+from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
+from statemachine.replica import Consistency, Read
 from tests.executors.agents import GAMES, OPTIONS, Node, program, run
 from tests.executors.memory import QUICK, MemoryCluster, eventually
 
@@ -66,3 +69,27 @@ def test_a_retry_checks_the_outputs_that_were_already_uploaded(monkeypatch: pyte
     monkeypatch.setattr(durable_copies, "upload_to_durable_node", upload)
     asyncio.run(durable_copies.stage_outputs(context, ["model", "state"]))
     assert uploads == ["model", "state", "model", "state"]
+
+
+@pytest.mark.parametrize("has_last_copy", [False, True])
+def test_a_handover_does_not_trust_a_lagging_replica(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_last_copy: bool
+) -> None:
+    async def test() -> None:
+        async with ephemeral_node(tmp_path / "data") as node:
+            cluster, stale_state = node.cluster, copy.deepcopy(node.cluster.state)
+
+            async def read(query: Any, *, consistency: Consistency = Consistency.LOCAL, **_: Any) -> Read[Any]:
+                state = cluster.state if consistency is Consistency.LINEARIZABLE else stale_state
+                return Read(query(state), cluster.machine.index)
+
+            monkeypatch.setattr(cluster, "read", read)
+            if has_last_copy:
+                (tmp_path / "model").write_text("weights")
+                digest, size_bytes = node.agent.context.blobs.adopt(tmp_path / "model")
+                cluster.must(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
+            # Without another node, only the deadline ends the handover of a last copy.
+            is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)
+            assert is_complete is not has_last_copy
+
+    run(test)
