@@ -74,6 +74,9 @@ class RestorePlan:
     absent: list[str]
     #: The old voters among the unreachable machines.
     unchecked_voters: list[str]
+    #: The old and new voters that have a root token. A follower's claim to have one must not give it access to the
+    #: token, or let it choose the token.
+    root_token_holders: list[NamedMachine]
 
 
 def restore_cluster(
@@ -213,6 +216,7 @@ def plan_restore(
         )
     followers = [target for target in installed if target.name not in names]
     present = {*names, *(target.name for target in followers)}
+    voter_names = {*names, *(voter.id for voter in old_voters)}
     return RestorePlan(
         voters=[(target, members[target.name]) for target in targets],
         followers=followers,
@@ -226,6 +230,9 @@ def plan_restore(
                 and (voter.id not in installations or members.get(voter.id, voter).host != voter.host)
             }
         ),
+        root_token_holders=[
+            target for target in ours if target.name in voter_names and installations[target.name]["has_root_token"]
+        ],
     )
 
 
@@ -290,9 +297,7 @@ def _root_token(machines: Machines, cluster_files: OwnCluster, plan: RestorePlan
     """Return the operator's root token or that of an old voter. If none is left, create one; no backup contains it."""
     if token := read_optional_text(cluster_files.root_token):
         return token
-    targets = [*(target for target, _ in plan.voters), *plan.followers]
-    holders = [target for target in targets if plan.installations[target.name]["has_root_token"]]
-    for response in machines.ask(holders, "root_token").values():
+    for response in machines.ask(plan.root_token_holders, "root_token").values():
         if response["token"]:
             return str(response["token"])
     token = generate_secret()
@@ -351,7 +356,7 @@ def _reconnect_followers(
     for target in plan.followers:
         installation = plan.installations[target.name]
         files = read_setting_files([], target.name, installer.cluster_files.ca)
-        if installation["has_root_token"]:
+        if target in plan.root_token_holders:
             files["auth_token_file"] = installer.root_token.encode()
         settings = {"node_id": installation["node_id"]}
         orders[target.name] = replace(installer.spec, cluster=voters, extras="", settings=settings, files=files)

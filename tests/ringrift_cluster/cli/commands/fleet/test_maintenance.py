@@ -325,6 +325,17 @@ def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: 
     assert (plan.absent, plan.unchecked_voters) == (["c", "gpu-1"], ["c"])
 
 
+def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None:
+    backup = Path(site.back_up())
+    for name in ("b", "gpu-1"):
+        Maintenance(str(site.folder), name)._write_settings({"auth_token_file": f"token-of-{name}".encode()}, {})
+    machines = Machines(SshAccessOptions(), False, False)
+    plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+    assert [target.name for target in plan.root_token_holders] == ["b"]
+    assert restore._root_token(machines, site.own, plan) == "token-of-b"
+    assert ("gpu-1", "root_token") not in site.requests
+
+
 def test_a_follower_at_the_address_of_an_old_voter_is_not_a_voter(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 30.0)
     port = int(site.url.rpartition(":")[2])
