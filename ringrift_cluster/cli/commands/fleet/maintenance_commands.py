@@ -63,7 +63,7 @@ def start(
     hosts: Hosts = None,
     ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
 ) -> None:
-    """Start stopped nodes over SSH, even if the whole cluster is down. Releases and settings are not changed.
+    """Start stopped nodes over SSH, even if the cluster is down. Releases and settings are not changed.
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
@@ -96,7 +96,7 @@ def add_voter(
     extra: Extra = "",
     set_: NodeSettings = None,
 ) -> None:
-    """Install a voter over SSH, and update the voter list on every machine. The command is safe to repeat."""
+    """Add a voter over SSH. The command updates the voter list on every machine, and is safe to repeat."""
     from ringrift_cluster.cli.commands.fleet.voters import change_voter, voter_spec
 
     change_voter(call, ssh.machines(as_json=call.as_json), "", new, address, ca_key, voter_spec(to, extra, set_ or []))
@@ -115,7 +115,7 @@ def replace_voter(
     extra: Extra = "",
     set_: NodeSettings = None,
 ) -> None:
-    """Replace a voter over SSH, and update the voter list on every machine.
+    """Replace a voter over SSH. The voter list on every machine is updated.
 
     The command refuses a change that would cost the cluster its quorum. After an interruption, run it again.
     """
@@ -134,9 +134,9 @@ def renew_certs(
     ca_key: CaKey = None,
     days: Annotated[int, Option(help="Validity period in days. Browsers accept at most 825.", min=1, max=36_500)] = 825,
 ) -> None:
-    """Renew the certificates of the nodes and for browsers, and distribute the revocation list.
+    """Renew the node and browser certificates. The command also distributes the revocation list.
 
-    No node is restarted. The command also works after the certificates have expired. The exit code is 0 if every
+    No node is restarted. Renewal also works after the certificates have expired. The exit code is 0 if every
     machine has the new files, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.fleet.certificates import renew_certificates
@@ -163,7 +163,7 @@ def restore(
     set_: NodeSettings = None,
     as_json: Json = False,
 ) -> None:
-    """Restore a cluster from a backup over SSH, and reconnect its followers.
+    """Restore a cluster from a backup over SSH. Its followers are reconnected.
 
     The command changes nothing while an old voter responds. The exit code is 0 if all voters and all reachable
     followers are ready, and 1 otherwise.
@@ -197,9 +197,10 @@ def uninstall(
         ),
     ] = False,
 ) -> None:
-    """Remove a node from the cluster, and delete its service, programs and secrets. Its data is kept by default.
+    """Remove a node from the cluster and its machine. Its service, programs and secrets are deleted.
 
-    The command refuses a voter, and a node that has running jobs or the last copy of a file.
+    Its data is kept by default. The command refuses a voter, and a node that has running jobs or the last copy of a
+    file.
     """
     from ringrift_cluster.cli.commands.fleet.uninstall import uninstall_node, uninstall_offline
 
