@@ -19,7 +19,7 @@ import pytest
 import ringrift_cluster
 from ringrift_cluster.client import Client, NewWork
 from ringrift_cluster.client.defaults import OwnCluster
-from ringrift_cluster.fleet import wheel
+from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
 from tests.support.cluster import WORKLOAD, eventually, free_ports
@@ -27,7 +27,10 @@ from tests.support.libraries import lend_libraries
 from tests.support.preloaded import run_cli
 from tests.support.sshd import KINDS, Sshd, missing
 
-pytestmark = pytest.mark.cluster
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason="the nodes would get real systemd units"),
+]
 
 
 class Operator:
