@@ -39,7 +39,7 @@ from ringrift_cluster.security.secret_text import hash_secret
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.peers import LeavePeer
-from statemachine.commands.tokens import CreateToken, RevokeToken
+from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.replica import VoterState
 from statemachine.settings import Machine, Rented
 from statemachine.types import Scope, VoterInfo
@@ -415,6 +415,17 @@ def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) 
     assert issue("newer-secret", revokes=True)
     assert site.voter.run(RevokeToken("node:gpu-1")) == [False], "it has been revoked already"
     assert all(issue(own_token) for own_token in ("node-secret", "newer-secret", "cor\nrupt"))
+
+
+@pytest.mark.parametrize(("uses", "can_rejoin"), [(1, False), (2, True), (0, True)])
+def test_revoking_a_node_names_its_join_token_only_if_it_has_a_use_left(
+    site: Site, uses: int, can_rejoin: bool
+) -> None:
+    site.voter.run(
+        CreateToken("admission", Scope.JOIN, hash_secret("join-secret"), uses=uses),
+        RedeemToken("admission", "gpu-2", hash_secret("secret-of-gpu-2")),
+    )
+    assert ("admission" in site.run("token", "revoke", "node:gpu-2")) is can_rejoin
 
 
 def test_the_host_key_of_a_name_applies_only_to_its_old_machine() -> None:
