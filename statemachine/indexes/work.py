@@ -55,6 +55,8 @@ class WorkIndexes(DeadlineQueue):
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
         #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
+        #: (number, work ID) of the items of gauntlets and plans that are named STEM-NUMBER, by stem, until they expire.
+        self.numbered_evaluations: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: The items that depend on each item and have not completed. The most recently queued items are last.
         self.dependents: dict[str, dict[str, None]] = {}
         #: Number of unfinished items that read each artifact.
@@ -115,6 +117,10 @@ class WorkIndexes(DeadlineQueue):
                 for new_input in new.spec.inputs[len(old.spec.inputs) :]:
                     adjust_count(self.readers, new_input.digest, 1)
             return item.kept is not UNSET
+        if spec.gauntlet and (old is None or new is None):
+            stem, _, number = key.rpartition("-")
+            if number.isdecimal():
+                update_sorted_group(self.numbered_evaluations, stem, (int(number), key), 1 if old is None else -1)
         if old_status is not None:
             self.work_by_status[old_status] -= 1
         if new_status is not None:

@@ -23,7 +23,7 @@ from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Q
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
-from ringrift_cluster.controllers.work_items import numbered_items
+from ringrift_cluster.controllers.evaluation.pairings import match_evaluations
 from ringrift_cluster.protocol.abtests import (
     DEFAULT_ELO,
     AbTest,
@@ -161,7 +161,7 @@ async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
 def _other_counts(state: State, test: str) -> dict[str, int]:
     """Sum the counts of a test's completed evaluations, except for those that describe the score."""
     totals: Counter[str] = Counter()
-    for item in numbered_items(state, f"{test}/{TEST}", 0)[0]:
+    for item in match_evaluations(state, f"{test}/{TEST}"):
         totals.update(item.counts if item.status is WorkStatus.COMPLETED else {})
     return {name: totals[name] for name in sorted(totals.keys() - {"games", "groups", "wins", "draws", "losses"})}
 

@@ -16,11 +16,13 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     active_evaluations,
     is_on_unreachable_node,
+    match_evaluations,
+    next_evaluation_names,
     next_evaluations,
     rated_player_name,
     rating_game_priority,
 )
-from ringrift_cluster.controllers.work_items import is_artifact_lost, is_available, numbered_items
+from ringrift_cluster.controllers.work_items import is_artifact_lost, is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -92,7 +94,7 @@ def conclude_without_verdict(test: Gauntlet, status: GauntletStatus, note: str) 
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
     spec = test.spec
     opponent = participant_model_digest(spec.opponent)
-    items, _ = numbered_items(state, spec.gauntlet, 0)
+    items = match_evaluations(state, spec.gauntlet)
     tolerated = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
     failed = [item for item in items if item.status is WorkStatus.FAILED or _has_cancelled_evaluation(item)]
     note = ""
@@ -112,7 +114,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     if urgent:
         return [*_next_gating_evaluations(state, config, test, pairing)]
     active_items = active_evaluations(state, spec.gauntlet)
-    _, names = numbered_items(state, spec.gauntlet, 1 - len(active_items))
+    names = next_evaluation_names(state, spec.gauntlet, 1 - len(active_items))
     return [*next_evaluations(state, pairing, names, active_items)]
 
 
@@ -143,7 +145,7 @@ def _next_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, p
         # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
         queue_places = state.limits.pending_per_class // 2 - len(successors)
         dependencies += [(name,) for name in running[: max(min(len(running) + room, queue_places), 0)]]
-    _, names = numbered_items(state, spec.gauntlet, len(dependencies))
+    names = next_evaluation_names(state, spec.gauntlet, len(dependencies))
     new_items = next_evaluations(state, replace(pairing, groups=groups), names, [*ready_items, *successors.values()])
     return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
 

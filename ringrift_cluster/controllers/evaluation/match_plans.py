@@ -19,11 +19,13 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
     Pairing,
     active_evaluations,
+    match_evaluations,
+    next_evaluation_names,
     next_evaluations,
     obsolete_evaluations,
     unfinished_group_count,
 )
-from ringrift_cluster.controllers.work_items import is_available, numbered_items
+from ringrift_cluster.controllers.work_items import is_available
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
@@ -136,7 +138,8 @@ def _advance_match(
     for player in (a, b):
         if (digest := participant_model_digest(player)) and not is_available(state, digest):
             return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
-    items, names = numbered_items(state, f"{name}/{meeting.name}", free_slots)
+    stem = f"{name}/{meeting.name}"
+    items, names = match_evaluations(state, stem), next_evaluation_names(state, stem, free_slots)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
         is_progressing = meeting.games or unfinished_group_count(items)

@@ -5,11 +5,7 @@ The cluster does not know the book. A job plays the entries from `first_opening`
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from executors.jobs.templates import FIRST_OPENING, seed_for_work
-from statemachine.evaluation.plans import MEETING
-from statemachine.schema.work import Work
 from statemachine.state import State
 
 
@@ -19,7 +15,7 @@ def opening_count(groups: str, games: str, group_games: int) -> int:
     return max(group_count, -(-game_count // group_games))
 
 
-def next_opening(state: State, test: str, meeting: str, name: str, made: Iterable[Work], group_games: int) -> int:
+def next_opening(state: State, test: str, name: str, group_games: int) -> int:
     """Return the first opening of the work item `name`, which follows the ranges of its match's earlier items.
 
     Each test starts elsewhere in the book. Otherwise deterministic players would repeat the games of an earlier test,
@@ -27,13 +23,9 @@ def next_opening(state: State, test: str, meeting: str, name: str, made: Iterabl
     """
     if not test:
         return seed_for_work(f"{name} {state.cluster.seq}")
-    stem, _, number = name.rpartition("-")
-    predecessor = state.work.get(f"{stem}-{int(number) - 1}") if number.isdecimal() else None
-    unfinished = (state.work[item] for item in state.index.gauntlet_work.get(test, ()))
-    earlier_params = (item.spec.params for item in (*made, *unfinished, predecessor) if item is not None)
-    range_ends = (
-        int(params[FIRST_OPENING]) + opening_count(params.get("groups", ""), params.get("games", ""), group_games)
-        for params in earlier_params
-        if params.get(FIRST_OPENING, "").isdecimal() and params.get(MEETING, "") == meeting
-    )
-    return max(range_ends, default=seed_for_work(test))
+    for _, earlier_name in reversed(state.index.numbered_evaluations.get(name.rpartition("-")[0], ())):
+        params = state.work[earlier_name].spec.params
+        if params.get(FIRST_OPENING, "").isdecimal():
+            length = opening_count(params.get("groups", ""), params.get("games", ""), group_games)
+            return int(params[FIRST_OPENING]) + length
+    return seed_for_work(test)

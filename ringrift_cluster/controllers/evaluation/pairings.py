@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import count, islice
 from typing import TypeVar
 
 from msgspec import Struct
@@ -14,7 +15,6 @@ from executors.jobs.templates import FIRST_OPENING, seed_for_work, used_paramete
 from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
-from statemachine.evaluation.plans import MEETING
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
@@ -63,8 +63,8 @@ def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made:
     ]
     template = state.template(items[0].template) if items else None
     if template is not None and FIRST_OPENING in used_parameter_names(template):
-        group_games, meeting = games_per_group(config), pairing.params.get(MEETING, "")
-        opening = openings.next_opening(state, pairing.gauntlet, meeting, items[0].work, made, group_games)
+        group_games = games_per_group(config)
+        opening = openings.next_opening(state, pairing.gauntlet, items[0].work, group_games)
         for index, item in enumerate(items):
             items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
             opening += openings.opening_count(item.params["groups"], item.params["games"], group_games)
@@ -154,6 +154,18 @@ def obsolete_evaluations(state: State, tests: Mapping[str, T]) -> Iterator[tuple
     for name, items in state.index.gauntlet_work.items():
         if (test := tests.get(name)) is not None and test.finished_at_ms:
             yield from ((state.work[item], test) for item in items)
+
+
+def match_evaluations(state: State, stem: str) -> list[Work]:
+    """Return the evaluations named `{stem}-{number}` that have not expired, oldest first."""
+    return [state.work[name] for _, name in state.index.numbered_evaluations.get(stem, ())]
+
+
+def next_evaluation_names(state: State, stem: str, more: int) -> list[str]:
+    """Return the names of a match's next evaluations. Numbers of expired or refused evaluations are not reused."""
+    last_number, _ = next(reversed(state.index.numbered_evaluations.get(stem, ())), (-1, ""))
+    names = (f"{stem}-{number}" for number in count(last_number + 1))
+    return [*islice((name for name in names if name not in state.work), max(more, 0))]
 
 
 def active_evaluations(state: State, test: str) -> list[Work]:

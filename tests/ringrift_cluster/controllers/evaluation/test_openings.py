@@ -1,0 +1,58 @@
+"""The jobs of a match get new names and disjoint ranges of openings, whatever happens to its earlier jobs."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
+from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from statemachine.commands.jobs import FailJob
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.settings import Retention
+from statemachine.settings.templates import Template
+from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
+from tests.support.state_machine import TEMPLATE, setting
+
+TESTS = pytest.mark.parametrize("start", [LONG_TEST, replace(GATE, elo1=3, cap_games=10**6)], ids=["A/B test", "gate"])
+
+
+def arena_with_book() -> Arena:
+    arena = Arena(nodes=1, slots=4)
+    arena.cluster.do(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
+    return arena
+
+
+def assert_disjoint(items: list[AddWork]) -> None:
+    ranges = sorted((int(item.params["first_opening"]), int(item.params["groups"])) for item in items)
+    assert all(first + length <= following for (first, length), (following, _) in pairwise(ranges))
+
+
+@TESTS
+def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> None:
+    arena = arena_with_book()
+    cluster, specs = arena.cluster, {}
+    cluster.do(setting("retention", Retention(work_ms=60_000)), start)
+    arena.control()
+    failing, cancelled, *_ = arena.jobs()
+    cluster.do(FailJob(failing.job, failing.fence, "user", "it crashed"), CancelWork(cancelled.work))
+    for _ in range(12):
+        specs |= {work.seq: work.spec for work in cluster.state.work.values() if work.spec.gauntlet}
+        cluster.do(*(arena.result(job) for job in arena.jobs()))
+        arena.step()  # This also asserts that no command of a controller is refused.
+    assert cancelled.work not in cluster.state.work
+    assert len({spec.work for spec in specs.values()}) == len(specs) > 40
+    assert_disjoint([*specs.values()])
+
+
+@TESTS
+def test_a_match_continues_after_part_of_a_batch_was_refused(start) -> None:
+    arena = arena_with_book()
+    cluster = arena.cluster
+    cluster.do(start)
+    first, _, third, *_ = advance_match_plans(cluster.state) or run_gauntlets(cluster.state)
+    cluster.do(first, third, CancelWork(third.work))
+    arena.control()
+    assert_disjoint([work.spec for work in cluster.state.work.values() if work.spec.gauntlet])
