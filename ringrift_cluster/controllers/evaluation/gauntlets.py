@@ -23,6 +23,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rating_game_priority,
 )
 from ringrift_cluster.controllers.work_items import is_artifact_lost, is_available
+from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -36,9 +37,6 @@ from statemachine.state import DEPENDENTS_LEVEL, State
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
-#: Minimum number of concurrent evaluations per gating match. More run if the match needs them to reach its minimum
-#: number of games, or if it is expected to be long.
-IN_FLIGHT = 2
 #: Number of permanently failed evaluation work items that a short gating match tolerates before it is abandoned. No
 #: failures are tolerated if an earlier gating match of the same candidate failed.
 MAX_FAILED_EVALUATIONS = 3
@@ -123,7 +121,7 @@ def gating_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
     job_games = concurrency.full_job_games(config)
     return max(
         concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test)),
-        max(IN_FLIGHT, -(-test.spec.floor_games // job_games)) * job_games,
+        max(MIN_GATING_JOBS, -(-test.spec.floor_games // job_games)) * job_games,
     )
 
 

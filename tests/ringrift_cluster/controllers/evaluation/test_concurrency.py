@@ -157,6 +157,18 @@ def test_the_slot_of_a_finished_gating_evaluation_goes_to_the_gating_match() -> 
         assert arena.jobs_by_test() == {"t": 2, "": 1}
 
 
+def test_a_long_gating_match_leaves_self_play_its_fair_share() -> None:
+    arena = arena_with(LONG_GATE, nodes=1)
+    assert arena.jobs_by_test() == {"t": 20}
+    cluster = arena.cluster
+    cluster.do(*(item(f"selfplay-{number}") for number in range(20)))
+    for job in arena.jobs():
+        cluster.after(5_000, beating=arena.nodes).do(arena.result(job))
+        arena.control()
+    assert 2 <= arena.jobs_by_test()["t"] <= 5
+    assert len(arena.jobs()) == 20
+
+
 def test_a_cancelled_evaluation_and_its_successor_count_as_one_failure() -> None:
     arena = arena_with(GATE, nodes=1)
     for failures in range(1, 5):
