@@ -224,6 +224,12 @@ class FairShareBalance:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over(work_type)
 
+    def is_queue_over(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
+        """Return whether a work type has exceeded its fair share, and a config has exceeded its part of that share."""
+        types, configs = self.types[on_gpu], self.configs[on_gpu, work_type]
+        fair_usage = types.fair_usage(work_type) * configs.wanted(config)
+        return types.is_over(work_type) and configs.used[config] - fair_usage > MIN_JOB_CHARGE_MS
+
     def place(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
         blocked_result, priority = result_blocked_by(self.state, item), item.spec.priority

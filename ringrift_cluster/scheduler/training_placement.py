@@ -146,7 +146,8 @@ def _reserve_starving_gangs(
         if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
-        if not is_training and balance.is_over(spec.work_type, on_gpu=needs.gpus > 0):
+        is_over_share = balance.is_queue_over(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
+        if is_over_share and result_blocked_by(state, item) is not BlockedResult.MODEL:
             continue
         if item_obstacle(item, state.now_ms, state.work.get, state.index.live) or input_obstacle(item, unserved):
             continue

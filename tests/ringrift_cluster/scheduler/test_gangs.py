@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.demand import pending_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.scheduler.training_placement import GANG_STARVATION_MS
@@ -21,7 +22,18 @@ from statemachine.schema.jobs import Job
 from statemachine.settings import Timing
 from statemachine.types import Gpu, Needs
 from tests.support.gangs import gang_item, gang_node, latest_members, ready, start_gang
-from tests.support.state_machine import Cluster, Step, bound, given, item, model_file, node, setting
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    Step,
+    bound,
+    game_config,
+    given,
+    item,
+    model_file,
+    node,
+    setting,
+)
 
 DAY_MS = 86_400_000
 #: No node or job times out, so a test can let hours pass without heartbeats.
@@ -145,6 +157,29 @@ def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str)
         cluster.after(step_ms)
     assert cluster.status("w") == "claimed"
     assert number > 1, "the gang did not have to wait"
+
+
+@pytest.mark.parametrize(
+    ("work", "work_type", "goes_first"),
+    [("sweep", "training", False), ("sweep", "task", False), (f"training-{CONFIG}-g1-0", "training", True)],
+)
+def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str, goes_first: bool) -> None:
+    gangs = (gang_item(name, gpus=1, work_type=work_type) for name in ("first", work))
+    cluster = fleet(game_config(), gang_node("a", gpus=1), gang_node("b", gpus=1), *gangs)
+    schedule(cluster)
+    members = start_gang(cluster, "first")
+    cluster.do(gpu_item("s1"), gpu_item("s2"))
+    cluster.after(2 * GANG_STARVATION_MS)
+    for job in members:
+        finish(cluster, job)
+    schedule(cluster.after(NEXT_STEP_MS))
+    assert (cluster.status(work), cluster.status("s1")) == (
+        ("claimed", "pending") if goes_first else ("pending", "claimed")
+    )
+    assert preempt_selfplay(cluster.state) == []
+    if not goes_first:
+        # The gang gets its turn once self-play has caught up.
+        assert work in plan_scheduling_pass(cluster.after(12 * GANG_STARVATION_MS).state).given
 
 
 def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
