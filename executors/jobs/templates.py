@@ -39,7 +39,7 @@ FIRST_OPENING, MACHINE_SPEED = "first_opening", "machine_speed"
 #: The built directories of the two players' code versions. Without a code version, they are the job's `{tree}`.
 PLAYER_TREES = ("tree_a", "tree_b")
 #: The values of evaluation placeholders that neither the work item nor the template sets.
-FALLBACKS = {"options_a": "{}", "options_b": "{}", FIRST_OPENING: "0"}
+FALLBACKS = {"options_a": "{}", "options_b": "{}"}
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -137,7 +137,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
         *(() if template.private else ("home", "tmp")),
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
-    available = {*BUILT_IN, *LAUNCHER, *PLAYER_TREES, *FALLBACKS, MACHINE_SPEED} - unavailable
+    available = {*BUILT_IN, *LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED} - unavailable
     available |= {*work.params, *inputs, *template.defaults}
     available |= {"state"} if template.state else set()
     if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
@@ -280,7 +280,8 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
         "python": template.defaults.get("python", paths.python),
         "adapters": str(ADAPTERS),
     }
-    fallbacks = dict(FALLBACKS)
+    # With a fixed first opening, the confirmations of a search would repeat the games that selected its candidate.
+    fallbacks = {**FALLBACKS, FIRST_OPENING: built_in["seed"]}
     if template.tree:
         built_in["tree"] = str(paths.job_dir / "tree")
         fallbacks |= dict.fromkeys(PLAYER_TREES, built_in["tree"])

@@ -60,6 +60,7 @@ STAGE_PLACEHOLDERS: dict[str, tuple[str, ...]] = {
         templates.MACHINE_SPEED,
         *templates.PLAYER_TREES,
         *templates.FALLBACKS,
+        templates.FIRST_OPENING,
     ),
     SHOW: ("games", "number"),
     PLAY: ("model",),

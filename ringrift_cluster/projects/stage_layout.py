@@ -96,7 +96,8 @@ def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -
     if names == ["evaluation"]:
         return "a project with only [evaluation]"
     evaluation = programs["evaluation"]
-    new_names = {templates.MACHINE_SPEED, *templates.PLAYER_TREES, *templates.FALLBACKS} - {*evaluation.defaults}
+    new_names = {templates.MACHINE_SPEED, templates.FIRST_OPENING, *templates.PLAYER_TREES, *templates.FALLBACKS}
+    new_names -= {*evaluation.defaults}
     if used_names := new_names & templates.used_parameter_names(evaluation):
         return f"{{{min(used_names)}}} in [evaluation]"
     for name, program in programs.items():

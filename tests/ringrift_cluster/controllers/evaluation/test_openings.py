@@ -7,14 +7,17 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
+from executors.jobs.templates import missing_placeholders, render
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
+from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.settings import Retention
 from statemachine.settings.templates import Template
+from tests.executors.jobs.test_templates import PATHS, job
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
-from tests.support.state_machine import TEMPLATE, setting
+from tests.support.state_machine import CONFIG, TEMPLATE, setting
 
 TESTS = pytest.mark.parametrize("start", [LONG_TEST, replace(GATE, elo1=3, cap_games=10**6)], ids=["A/B test", "gate"])
 
@@ -40,7 +43,7 @@ def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> 
     cluster.do(FailJob(failing.job, failing.fence, "user", "it crashed"), CancelWork(cancelled.work))
     for _ in range(12):
         specs |= {work.seq: work.spec for work in cluster.state.work.values() if work.spec.gauntlet}
-        cluster.do(*(arena.result(job) for job in arena.jobs()))
+        cluster.do(*(arena.result(running) for running in arena.jobs()))
         arena.step()  # This also asserts that no command of a controller is refused.
     assert cancelled.work not in cluster.state.work
     assert len({spec.work for spec in specs.values()}) == len(specs) > 40
@@ -56,3 +59,11 @@ def test_a_match_continues_after_part_of_a_batch_was_refused(start) -> None:
     cluster.do(first, third, CancelWork(third.work))
     arena.control()
     assert_disjoint([work.spec for work in cluster.state.work.values() if work.spec.gauntlet])
+
+
+def test_the_evaluations_of_a_search_play_different_openings() -> None:
+    state = arena_with_book().cluster.state
+    template, evaluation = state.template(TEMPLATE), build_candidate_evaluation(state, CONFIG, 8)
+    items = [replace(evaluation, work=f"search/s/confirm/{number}") for number in range(8)]
+    assert missing_placeholders(template, evaluation, ()) == []
+    assert len({int(render(template, item, job(), PATHS, {}).argv[1]) for item in items}) == 8
