@@ -24,6 +24,8 @@ MIN_JOB_TO_STARTUP_RATIO = 5
 MIN_TRAINING_GAMES, MAX_GAMES_PER_JOB = 20, 500
 #: Range for the minimum number of games in a gating match.
 MIN_GATE_FLOOR_GAMES, MAX_GATE_FLOOR_GAMES = 20, 100
+#: A gating match may play at least this many game groups. Winning every game decides only after 17 to 35 groups.
+MIN_GATE_CAP_GROUPS = 60
 
 
 class ProgramSpeed(Struct, frozen=True):
@@ -64,7 +66,7 @@ def choose_pipeline_sizes(speeds: Mapping[str, ProgramSpeed], jobs: int, players
         "gate": {
             "groups_per_job": math.ceil(groups / job_count),
             "floor_games": min_games,
-            "cap_games": 10 * min_games,
+            "cap_games": max(10 * min_games, MIN_GATE_CAP_GROUPS * group_size),
             "watch_games": 4 * min_games,
             "rating_games": 6 * min_games,
         },

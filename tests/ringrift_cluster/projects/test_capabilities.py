@@ -18,6 +18,9 @@ from ringrift_cluster.projects.capabilities import (
 )
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
+from statemachine.evaluation.samples import build_sample
+from statemachine.evaluation.sprt import Sprt
+from statemachine.types import Tally
 from tests.support.messages import mentions
 
 #: An engine with custom options and four subcommands. Between equal players, the first player wins.
@@ -135,7 +138,7 @@ def test_trial_runs_separate_startup_time_from_game_time(start_s: float, game_s:
     train=st.floats(0, 1),
     start=st.floats(0.3, 60),
     jobs=st.integers(1, 5_000),
-    players=st.integers(2, 4),
+    players=st.integers(2, 8),
 )
 def test_the_loop_suits_the_speeds_and_the_fleet(
     play: float, match: float, train: float, start: float, jobs: int, players: int
@@ -153,5 +156,10 @@ def test_the_loop_suits_the_speeds_and_the_fleet(
     assert jobs / (selfplay["job_ms"] / 1_000) <= 9, "ends of jobs in a second"
     assert gate["floor_games"] % group == 0
     assert 1 <= gate["groups_per_job"] * group <= gate["floor_games"] <= gate["cap_games"]
+    # A candidate that wins every game is accepted well before the limit.
+    groups = gate["cap_games"] // group * 2 // 3
+    sample = build_sample([Tally(1, players - 1, groups * group, 0, 0)], [0] * 2 * group + [groups])
+    test = Sprt(0, 70, 0.05, 0.05, exact=True)
+    assert test.llr(sample) >= test.bounds[1]
     if start < 2 and play < 3 and jobs < 50:
         assert between * play / jobs + start <= 120, "the first training of a small project comes within two minutes"
