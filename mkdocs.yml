@@ -53,6 +53,7 @@ nav:
       - concepts/glossary.md
   - Training guides:
       - training/integrate-engine.md
+      - training/openspiel.md
       - training/stage-commands.md
       - training/pipeline-stages.md
       - training/update-code.md

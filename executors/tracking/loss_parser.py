@@ -122,7 +122,7 @@ def parse_line(line: str) -> LossReport | None:
     for start, name, value in values:
         name = curve_name(start, name)
         # Two unlabelled values with the same name are probably of different splits.
-        losses.setdefault(name if losses.get(name, value) == value else f"{name}_2", value)
+        losses.setdefault(f"{name}_2" if name in losses and losses[name] != value else name, value)
     for start, name, value in parts:
         losses.setdefault(curve_name(start, f"{name}_loss"), value)
     if not losses:

@@ -139,3 +139,10 @@ def test_a_long_line_takes_no_time(line: str) -> None:
     began = time.process_time()
     loss_parser.parse_line(line * 100)
     assert time.process_time() - began < 0.5
+
+
+@pytest.mark.parametrize("value", ["nan", "NaN", "inf", "-inf"])
+def test_a_diverged_loss_stays_in_its_curve(value: str) -> None:
+    report = loss_parser.parse_line(f"step 2 loss {value} val_loss {value}")
+    assert report is not None
+    assert set(report.losses) == {"loss", "val_loss"}

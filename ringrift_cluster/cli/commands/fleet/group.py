@@ -92,7 +92,8 @@ def import_(
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
         unsupported = "prices or jump hosts" if level < 3 else "fractions of a cent, so prices were rounded up"
-        remarks.append(f"feature level {level} does not support {unsupported}; import the file again after upgrading")
+        advice = f"import the file again at level {max(level + 1, 3)}"
+        remarks.append(f"feature level {level} does not support {unsupported}; {advice}")
     save_inventory(call, call.client.fleet())
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
