@@ -90,13 +90,14 @@ from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.evaluation import gauntlets, matches, plans
 from statemachine.experiments import branches, populations, searches
 from statemachine.jobs import lifecycle as job_lifecycle
+from statemachine.jobs import results as job_results
 from statemachine.models import registry as model_registry
 from statemachine.models import reproductions
 from statemachine.nodes import peers
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State, Txn
 from statemachine.types import VoterInfo
-from statemachine.work import gang_placement
+from statemachine.work import assignment, gang_placement
 from statemachine.work import queue as work_queue
 
 Handler = Callable[[Txn, Any], Any]
@@ -113,8 +114,8 @@ HANDLERS: dict[type[Struct], Handler] = {
     AddWork: work_queue.add,
     AddWork2: work_queue.add_chained_item,
     AddWork3: work_queue.add_with_window,
-    ClaimWork: work_queue.claim_work_items,
-    PlaceWork: work_queue.assign_item_to_node,
+    ClaimWork: assignment.claim_work_items,
+    PlaceWork: assignment.assign_item_to_node,
     PlaceGang: gang_placement.place_gang,
     ReportMemberReady: job_lifecycle.record_member_ready,
     CancelWork: work_queue.cancel_work_item,
@@ -141,7 +142,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     AddModel: imported_models.add_model,
     RemoveArtifacts: removals.remove_artifacts,
     RecordMatch: matches.record_match,
-    VoidMatch: job_lifecycle.void_match,
+    VoidMatch: job_results.void_match,
     StartGauntlet: gauntlets.start,
     ConcludeGauntlet: gauntlets.conclude_gauntlet,
     ResumeGauntlet: gauntlets.resume_gauntlet,
@@ -166,7 +167,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     RecordMeeting: plans.record_external_result,
     ForfeitMatch: plans.record_forfeit,
     EndPlan: plans.end_plan,
-    VoidNodeMatches: job_lifecycle.void_node_matches,
+    VoidNodeMatches: job_results.void_node_matches,
     StartSearch: searches.start,
     StartSearch2: searches.start_with_options,
     ConfirmSearch: searches.record_confirmations,

@@ -21,7 +21,7 @@ from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
-from statemachine.work.queue import has_active_worker
+from statemachine.work.assignment import has_active_worker
 
 #: The inputs that a game config supplies automatically to programs that read them.
 DEFAULT_INPUTS = {"model": queries.champion_digest, WEIGHTS: heuristics.selfplay_weights_digest}

@@ -10,11 +10,8 @@ report with a stale fence is refused, so results from a lost node are never coun
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from statemachine import stored_texts
 from statemachine.accounting import speeds, spending, usage
-from statemachine.accounting.usage import config_totals
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import (
@@ -28,34 +25,22 @@ from statemachine.commands.jobs import (
     SaveCheckpoint,
     StopJob,
 )
-from statemachine.commands.matches import VoidMatch, VoidNodeMatches
 from statemachine.errors import Code, Refused
-from statemachine.evaluation import gauntlets, matches, plans
-from statemachine.experiments import searches
 from statemachine.indexes import deadlines
-from statemachine.indexes.matches import AUDIT, AUDIT_OF
-from statemachine.jobs import gangs, hung_jobs, quarantine, retries
-from statemachine.schema.artifacts import RECORDS
+from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
-from statemachine.schema.matches import Match
-from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
+from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.state import Txn
-from statemachine.tallies import total_games
 from statemachine.types import JobProgress, Output
-from statemachine.work import chains, checkpoints
+from statemachine.work import checkpoints
 from statemachine.work.project_versions import describe_build
 from statemachine.work.queue import pass_outputs_to_dependents
 
-#: The parameter of an audit evaluation that identifies the match it replays.
-AUDITED = "audited"
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _STARTING, _RUNNING, _SUCCEEDED = Actual.STARTING, Actual.RUNNING, Actual.SUCCEEDED
 _STOPPED, _FAILED, _LOST = Actual.STOPPED, Actual.FAILED, Actual.LOST
 _CLAIMED, _WORK_RUNS, _COMPLETED = WorkStatus.CLAIMED, WorkStatus.RUNNING, WorkStatus.COMPLETED
 _STOP = Desired.STOP
-
-#: From this feature level on, the games in a file are counted once, even if several jobs produce the same file.
-DEDUPLICATE_GAMES_LEVEL = 3
 
 
 def require_current_fence(txn: Txn, job: str, fence: int) -> Job:
@@ -263,7 +248,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         # The work item was cancelled, so finish the job and discard its result.
         txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
         return {"published": False}
-    check_result(txn, work, cmd)
+    results.check_result(txn, work, cmd)
     txn.work.change(
         job.work,
         status=_COMPLETED,
@@ -276,100 +261,11 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
-    record_result_totals(txn, work, cmd)
+    results.record_result_totals(txn, work, cmd)
     pass_outputs_to_dependents(txn, job.work)
     games = txn.told(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
     return {"published": True}
-
-
-def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
-    """Refuse a successful completion that lacks its required result, such as self-play without games."""
-    spec = work.spec
-    if spec.work_type == "selfplay" and not cmd.counts.get("games"):
-        raise Refused(Code.INVALID, f"selfplay work item {work.work!r} reported no games; report a failure instead")
-    needs_model = spec.work_type in ("training", "initial") or chains.training_item(txn.state, work) is not work
-    if needs_model and not chains.is_continued(txn.state, work) and not any(o.kind == "model" for o in cmd.outputs):
-        raise Refused(Code.INVALID, f"{spec.work_type} work item {work.work!r} reported no model")
-    # From feature level 3 on, a player may play against itself, which produces no match result.
-    rated = "participant_a" in spec.params or txn.cluster.feature_level < 3
-    if spec.work_type == "evaluation" and cmd.match is None and rated:
-        raise Refused(Code.INVALID, f"evaluation work item {work.work!r} reported no match result")
-
-
-def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
-    """Add a job's counts to its config's totals, and its match result to the standings and the gauntlet."""
-    spec = work.spec
-    if cmd.match is None and spec.work_type not in ("selfplay", "training"):
-        return
-    if searches.is_search_evaluation(txn, spec.work):
-        # Search candidates are not rated, because the player's parameters differ in every evaluation.
-        return
-    if cmd.match is not None:
-        job = txn.jobs.require(cmd.job)
-        in_gauntlet = bool(spec.gauntlet) and gauntlets.update_gauntlet_totals(txn, spec.gauntlet, cmd.match)
-        # The fence makes the match ID unique even if a work item ID is reused.
-        name = f"{cmd.job}@{cmd.fence}"
-        if AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.feature_level >= 2:
-            reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
-            txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
-            return
-        gauntlet, in_plan = spec.gauntlet if in_gauntlet else "", plans.find_plan_match(txn, spec, cmd.match)
-        matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
-    totals = config_totals(txn, spec.config)
-    if spec.work_type == "selfplay":
-        if duplicate_games := _count_duplicate_games(txn, spec.config, cmd):
-            reason = stored_texts.DUPLICATE_GAMES.render(txn, games=duplicate_games)
-            txn.work.change(work.work, reason=reason)
-        totals = replace(
-            totals,
-            games=totals.games + max(cmd.counts.get("games", 0) - duplicate_games, 0),
-            positions=totals.positions + cmd.counts.get("positions", 0),
-            selfplay_jobs=totals.selfplay_jobs + 1,
-        )
-    elif spec.work_type == "training":
-        games_seen = spec.params.get("games_seen", "")
-        games = int(games_seen) if games_seen.isdecimal() and len(games_seen) < 18 else totals.games
-        if txn.cluster.feature_level >= 4 and spec.config not in txn.branches.rows:
-            # Imported games may have been removed from the total while the training job was running.
-            games = min(games, totals.games)
-        totals = replace(totals, training_jobs=totals.training_jobs + 1, games_at_training=games)
-    else:
-        assert cmd.match is not None
-        totals = replace(totals, evaluation_games=totals.evaluation_games + total_games(cmd.match.tally))
-    txn.totals.put(spec.config, totals)
-
-
-def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
-    """Count the games in output files that the config already had, for example because a program ignores its seed."""
-    if txn.cluster.feature_level < DEDUPLICATE_GAMES_LEVEL:
-        return 0
-    # Records describe the same games as the job's training data.
-    outputs = (output for output in cmd.outputs if output.kind != RECORDS or txn.cluster.feature_level < 4)
-    files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in outputs)
-    # An external worker uploads its files before reporting them, so those artifacts have no job ID.
-    new_file_jobs = {"", cmd.job}
-    return sum(games for file, games in files if file.config == config and file.job not in new_file_jobs)
-
-
-def void_match(txn: Txn, cmd: VoidMatch) -> bool:
-    """Void a match, subtracting it from the standings and from the totals of its gauntlet."""
-    match = txn.matches.require(cmd.match)
-    if match.voided:
-        return False
-    if match.gauntlet:
-        gauntlets.update_gauntlet_totals(txn, match.gauntlet, match.result, -1)
-    matches.subtract_match(txn, match, cmd.reason)
-    return True
-
-
-def void_node_matches(txn: Txn, cmd: VoidNodeMatches) -> int:
-    """Atomically void all matches that a node has reported since `since_ms`, and return their number."""
-    match_ids = [row.match for row in txn.matches.rows.values() if row.peer == cmd.peer and row.at_ms >= cmd.since_ms]
-    voided_count = sum(void_match(txn, VoidMatch(match=match, reason=cmd.reason)) for match in match_ids)
-    if voided_count:
-        txn.emit("NodeMatchesVoided", cmd.peer, matches=str(voided_count), reason=cmd.reason)
-    return voided_count
 
 
 def fail_job(txn: Txn, cmd: FailJob) -> str:

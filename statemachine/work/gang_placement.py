@@ -11,7 +11,7 @@ from statemachine.commands.work import PlaceWork
 from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import Membership
 from statemachine.state import Txn
-from statemachine.work import queue
+from statemachine.work import assignment
 from statemachine.work.gang_members import gang_network, member_job_id
 
 
@@ -25,10 +25,10 @@ def place_gang(txn: Txn, cmd: PlaceGang) -> dict[str, object]:
             Code.INVALID, f"work item {cmd.work!r} needs {node_count} different nodes, but was given {node_names}"
         )
     for member in cmd.members:
-        queue.check_placement(txn, item, PlaceWork(cmd.work, member.peer, member.incarnation, member.gpus))
+        assignment.check_placement(txn, item, PlaceWork(cmd.work, member.peer, member.incarnation, member.gpus))
     _check_members_match(txn, cmd)
     first, *others = cmd.members
-    job = queue.create_fenced_job(
+    job = assignment.create_fenced_job(
         txn, item, peer=first.peer, incarnation=first.incarnation, claim="", gpus=first.gpus, placed=cmd.reason
     )
     job = txn.jobs.change(job.job, gang=Membership(job.job, 0))

@@ -1,4 +1,4 @@
-"""The work queue and the state transitions of work items.
+"""The work queue and the state transitions of work items. `assignment` creates their jobs.
 
 pending -> claimed -> running -> completed
 pending -> cancelled | expired
@@ -10,36 +10,22 @@ failed, cancelled, expired -> pending    an operator retried the item
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from heapq import merge
-from itertools import islice
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine import stored_texts
-from statemachine.accounting import speeds
-from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, RetryWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
+from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
-from statemachine.state import DEPENDENTS_LEVEL, State, Txn
-from statemachine.types import Input, Needs, Take, is_valid_id
-from statemachine.work import chains, checkpoints, gang_members, project_versions
+from statemachine.state import DEPENDENTS_LEVEL, Txn
+from statemachine.types import Input, Take, is_valid_id
+from statemachine.work import chains, checkpoints, gang_members
 from statemachine.work import window as work_window
-from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
-from statemachine.work.window import all_item_inputs
-
-#: Maximum number of pending items that a claim examines at the front of each (work type, config) queue.
-CLAIM_SCAN = 512
-#: An external worker is considered inactive after this long without a claim, unless it is still running a job.
-WORKER_ACTIVE_MS = 600_000
-#: Maximum number of external workers whose most recent claim is remembered.
-MAX_TRACKED_WORKERS = 1024
-
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
-_PENDING, _CLAIMED, _COMPLETED = WorkStatus.PENDING, WorkStatus.CLAIMED, WorkStatus.COMPLETED
-_RUN, _GRANTED = Desired.RUN, Actual.PENDING
+_PENDING, _COMPLETED = WorkStatus.PENDING, WorkStatus.COMPLETED
 
 
 def check_transition(item: Work, to: WorkStatus) -> None:
@@ -225,200 +211,6 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
                 f"work item {spec.work!r} depends on {name!r}, which is {dependency.status}; "
                 f"retry the dependency first ({dependency.reason})",
             )
-
-
-def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
-    """Assign the most urgent pending items to an external worker, which runs them and renews their leases.
-
-    Repeating a claim ID returns the same jobs.
-    """
-    recent_claims = txn.state.latest_claims
-    recent_claims.pop(cmd.peer, None)
-    recent_claims[cmd.peer] = txn.now_ms, cmd
-    if len(recent_claims) > MAX_TRACKED_WORKERS:
-        del recent_claims[next(iter(recent_claims))]
-    claimed_job_ids = txn.state.index.claims.get(cmd.claim)
-    if claimed_job_ids:
-        jobs = [txn.jobs.require(job) for job in claimed_job_ids]
-        if jobs[0].peer != cmd.peer:
-            raise Refused(
-                Code.CONFLICT, f"claim ID {cmd.claim!r} is already used by {jobs[0].peer!r}; choose another ID"
-            )
-        return [claim_response(txn.state, job, txn.work.require(job.work)) for job in jobs]
-    if txn.cluster.paused:
-        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
-    peer = txn.peers.get(cmd.peer)
-    if peer is not None and peer.draining:
-        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is being drained and is not accepting jobs")
-    if peer is not None and peer.held_until_ms:
-        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is temporarily quarantined: {peer.held_reason}")
-    response: list[dict[str, object]] = []
-    exclusive: set[tuple[str, str]] = set()
-    for _, _, name in _claimable_entries(txn, cmd):
-        item = txn.work.rows[name]
-        if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
-            continue
-        spec = item.spec
-        if (spec.needs is not None or spec.template) and not allows_worker(
-            txn.state.resource_needs(spec), cmd.peer, peer
-        ):
-            continue
-        if spec.work_type in EXCLUSIVE_TYPES:
-            if (spec.work_type, spec.config) in exclusive:
-                continue
-            exclusive.add((spec.work_type, spec.config))
-        job = create_fenced_job(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
-        response.append(claim_response(txn.state, job, item))
-        if len(response) >= cmd.limit:
-            break
-    return response
-
-
-def has_active_worker(state: State, work_type: str, config: str) -> bool:
-    """Return whether an external worker that claims this work type and config is recently active or running a job."""
-    since = state.now_ms - WORKER_ACTIVE_MS
-    return any(
-        work_type in (cmd.work_types or (work_type,))
-        and config in (cmd.configs or (config,))
-        and (at_ms >= since or bool(state.index.live_jobs.get(peer)))
-        for peer, (at_ms, cmd) in state.latest_claims.items()
-    )
-
-
-def _claimable_entries(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
-    """Return the queue entries that match a claim, most urgent first across all requested work types and configs."""
-    classes = txn.state.index.classes
-    queues = [
-        islice(configs[config].queue, CLAIM_SCAN)
-        for work_type in dict.fromkeys(cmd.work_types) or classes
-        if (configs := classes.get(work_type)) is not None
-        for config in dict.fromkeys(cmd.configs) or configs
-        if config in configs
-    ]
-    return queues[0] if len(queues) == 1 else merge(*queues)
-
-
-def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
-    """Build the job description that is returned to the external worker that claimed the job."""
-    spec = item.spec
-    return {
-        "job": job.job,
-        "fence": job.fence,
-        "work": spec.work,
-        "work_type": spec.work_type,
-        "config": spec.config,
-        "params": speeds.job_params(item, job),
-        "inputs": {i.name: i.digest for i in all_item_inputs(state.artifacts, item)}
-        if spec.inputs or item.window
-        else {},
-        "attempt": item.attempts + 1,
-        "lease_ms": job.lease_ms,
-        "timeout_ms": job.timeout_ms,
-    }
-
-
-def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
-    """Assign a pending work item to a node's agent, if the placement is still valid."""
-    item = txn.work.require(cmd.work)
-    if (node_count := check_placement(txn, item, cmd).nodes) > 1:
-        raise Refused(Code.INVALID, f"work item {cmd.work!r} needs {node_count} nodes, but was given only {cmd.peer!r}")
-    job = create_fenced_job(
-        txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason
-    )
-    return {"job": job.job, "fence": job.fence}
-
-
-def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
-    """Refuse a placement unless the item can start on that node and those GPUs now. Return the item's requirements."""
-    check_transition(item, WorkStatus.CLAIMED)
-    if txn.cluster.paused:
-        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
-    peer = txn.peers.require(cmd.peer)
-    if peer.incarnation != cmd.incarnation:
-        raise Refused(
-            Code.STALE_INCARNATION,
-            f"node {cmd.peer!r} is at incarnation {peer.incarnation}, but the placement is for "
-            f"incarnation {cmd.incarnation}",
-        )
-    if not item.spec.template:
-        raise Refused(
-            Code.INELIGIBLE,
-            f"work item {cmd.work!r} has no template, so no agent can start it; claim it from an external worker, "
-            "or add it again with a template",
-        )
-    state = txn.state
-    needs = state.resource_needs(item.spec)
-    live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
-    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live) or peer_obstacle(
-        peer,
-        item.spec.work_type,
-        needs,
-        live_jobs,
-        state.limits,
-        project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config),
-    )
-    if obstacle is not None:
-        raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
-    gpu_count = needs.gpus
-    free = free_gpus(peer, item.spec.work_type, needs, live_jobs, state.limits) if gpu_count else []
-    if len(cmd.gpus) != gpu_count or len(set(cmd.gpus)) != gpu_count or not set(free).issuperset(cmd.gpus):
-        raise Refused(
-            Code.INVALID,
-            f"invalid GPU assignment {list(cmd.gpus)} for work item {cmd.work!r}: "
-            f"expected {gpu_count} of the GPUs that "
-            f"are free on {cmd.peer!r}, which are {free}",
-        )
-    return needs
-
-
-def create_fenced_job(
-    txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus: tuple[str, ...], placed: str
-) -> Job:
-    """Create a work item's next job, with a fencing token that has never been used."""
-    spec = item.spec
-    timing = txn.state.timing
-    now = txn.now_ms
-    name = f"{spec.work}.{item.grants + 1}"
-    sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus)
-    games: int | UnsetType = UNSET
-    if "games" in spec.params:
-        games = speeds.choose_game_count(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
-    version: str | UnsetType = item.reproduces.version if item.reproduces else ""
-    if not version:
-        template = txn.state.template(spec.template)
-        version = (
-            project_versions.version_for_new_job(txn.state, template, spec.config) if template is not None else UNSET
-        )
-    needs, lease_ms = txn.state.resource_needs(spec), timing.lease_duration_ms(spec.work_type)
-    if needs.nodes > 1:
-        # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.
-        lease_ms = min(lease_ms, max(timing.gang_lease_ms, 3 * timing.heartbeat_ms))
-    job = Job(
-        job=name,
-        work=spec.work,
-        work_type=spec.work_type,
-        config=spec.config,
-        peer=peer,
-        incarnation=incarnation,
-        fence=txn.next_fence(),
-        desired=_RUN,
-        actual=_GRANTED,
-        granted_at_ms=now,
-        lease_ms=lease_ms,
-        renewed_at_ms=now,
-        needs=needs,
-        timeout_ms=spec.timeout_ms or timing.timeout(spec.work_type),
-        claim=claim,
-        gpus=gpus,
-        placed=placed,
-        games=games,
-        sharers=sharers if sharers > 1 else UNSET,
-        version=version,
-    )
-    txn.jobs.put(name, job)
-    txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)
-    txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.subject(spec))
-    return job
 
 
 def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:

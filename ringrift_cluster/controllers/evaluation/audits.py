@@ -16,7 +16,7 @@ from executors.jobs.templates import seed_for_work
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork
 from statemachine.indexes.matches import AUDIT
-from statemachine.jobs.lifecycle import AUDITED
+from statemachine.jobs.results import AUDITED
 from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
 from statemachine.state import State

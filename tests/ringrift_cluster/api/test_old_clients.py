@@ -12,7 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from statemachine.work.queue import WORKER_ACTIVE_MS
+from statemachine.work.assignment import WORKER_ACTIVE_MS
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")

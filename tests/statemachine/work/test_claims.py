@@ -8,7 +8,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.errors import Code
 from statemachine.schema.jobs import Actual
 from statemachine.types import Input, JobProgress, Needs
-from statemachine.work.queue import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_worker
+from statemachine.work.assignment import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_worker
 from tests.support.state_machine import claimable, claimed, completed, digest_of, failed, given, item, node, template
 
 
