@@ -237,7 +237,8 @@ class JobDir:
         """Return the path of a file or directory under out/, or None if it is missing or a link points outside."""
         file = self.out / path
         if (
-            file.is_symlink()
+            not path
+            or file.is_symlink()
             or not (file.is_file() or file.is_dir())
             or not file.resolve().is_relative_to(self.out.resolve())
         ):

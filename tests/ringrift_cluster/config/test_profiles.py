@@ -18,6 +18,7 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Done, Rejected
 from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -33,7 +34,11 @@ PROFILES = list(settings_profiles.Profile)
 
 def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str, AddWork, Template]]:
     """Return one work item and its template for each stage of each config, as the policies would create them."""
-    made = settings_profiles.settings(profile, level)
+    # Decode the settings as a cluster does, because those of an earlier level have types without the later fields.
+    made = {
+        name: codec.decode(name, codec.encode(value), level)
+        for name, value in settings_profiles.settings(profile, level).items()
+    }
     found = []
     for name, config in made.items():
         if not isinstance(config, GameConfig):
@@ -110,6 +115,7 @@ def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
 ) -> None:
     words = {word for _, work, template in stages(profile, level) for word in argv(work, template, tmp_path)}
     new = {"--lines", "--policy-temperature"}
+    assert "--config" in words
     assert words & new == (new if level == 3 else set())
 
 
