@@ -34,6 +34,9 @@ def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTA
         return Cost()
     start_ms, end_ms = max(job.granted_at_ms, since_ms), min(job.finished_at_ms or state.now_ms, until_ms)
     periods = prices.price_periods(state, job.peer) or _UNKNOWN_MACHINE
+    if job.peer not in state.prices:
+        # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
+        periods = periods[:1]
     return sum_costs(_period_cost(job, *overlap) for overlap in prices.overlapping_periods(periods, start_ms, end_ms))
 
 

@@ -100,3 +100,13 @@ def test_an_invalid_price_is_refused(value, level):
 
 def test_the_currency_is_a_setting():
     assert given(RaiseFeatureLevel(4), setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
+
+
+def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
+    steps = (node("a", slots=3), machine(cents=1), item("w", needs=Needs()), bound("w", "a"), started("w"))
+    cluster = given(RaiseFeatureLevel(3), *steps)
+    cluster.after(2, beating=("a",)).after(1).do(completed("w"))
+    expected = job_cost(cluster)
+    assert expected == Cost(3, 1)
+    cluster.after(10 * MINUTE)
+    assert (cluster.state.peers["a"].status, job_cost(cluster)) == ("dead", expected)
