@@ -129,7 +129,8 @@ def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental 
 
 
 def _current_period(now_ms: int, peer: Peer | None, machine: Machine | None, rental: Rental | None) -> PricePeriod:
-    billed = (peer is not None and peer.status is not PeerStatus.DEAD) or (rental is not None and not rental.gone)
+    is_rented = rental is not None and not rental.gone and not rental.is_queued
+    billed = is_rented or (peer is not None and peer.status is not PeerStatus.DEAD)
     gpus, cpu_slots = (len(peer.facts.gpus), peer.facts.cpu_slots) if peer is not None else (0, 0)
     return PricePeriod(now_ms, machine_microcents(machine, rental), billed, gpus, cpu_slots)
 

@@ -11,7 +11,7 @@ class PricePeriod(Struct, frozen=True, gc=False):
     since_ms: int
     #: The hourly price in millionths of a cent, or None if it is unknown.
     microcents: int | None
-    #: Whether the machine is charged for: its node is up, or its provider lists it.
+    #: Whether the machine is charged for: its node is up, or its provider lists it and it is not a queued pilot.
     billed: bool
     gpus: int
     cpu_slots: int

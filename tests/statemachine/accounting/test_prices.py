@@ -110,3 +110,13 @@ def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
     assert expected == Cost(3, 1)
     cluster.after(10 * MINUTE)
     assert (cluster.state.peers["a"].status, job_cost(cluster)) == ("dead", expected)
+
+
+def test_a_pilot_is_not_billed_while_it_is_queued():
+    def pilot(**times):
+        return setting("rentals", st.Rentals({"a": st.Rental("l4", 100, 0, **times)}))
+
+    cluster = given(RaiseFeatureLevel(4), pilot(queued_ms=1))
+    assert not cluster.state.prices
+    cluster.do(pilot(queued_ms=1, started_ms=2), pilot(queued_ms=3))
+    assert billed_flags(cluster) == [True, False]
