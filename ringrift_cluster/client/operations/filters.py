@@ -26,11 +26,16 @@ class FilterMethod(Protocol[Fields, F_contra, T_co]):
     @overload
     def __call__(self, query: F_contra) -> T_co: ...
     @overload
+    def __call__(self, config: str, /, *args: Fields.args, **fields: Fields.kwargs) -> T_co: ...
+    @overload
     def __call__(self, *args: Fields.args, **fields: Fields.kwargs) -> T_co: ...
 
 
 class FilterOperation(Generic[Fields, F, T]):
-    """An `operation` whose only parameter is a filter with a default. Keyword arguments set the filter's fields."""
+    """An `operation` whose only parameter is a filter with a default.
+
+    Keyword arguments set the filter's fields. A string in place of the filter sets its `config` field.
+    """
 
     def __init__(self, flow: Callable[[Any, F], Flow[T]]) -> None:
         self._declared = flow
@@ -43,9 +48,12 @@ class FilterOperation(Generic[Fields, F, T]):
 
         @wraps(flow)
         def start(client: Any, /, query: Any = default, **fields: Any) -> Any:
+            if isinstance(query, str) and "config" in default.__struct_fields__:
+                if "config" in fields:
+                    raise TypeError(f"{flow.__name__}() received two configs, {query!r} and {fields['config']!r}")
+                query = structs.replace(default, config=query)
             if not isinstance(query, Struct):
-                example = f", such as config={query!r}" if "config" in default.__struct_fields__ else ""
-                expected = f"a {type(default).__name__} or keyword arguments{example}"
+                expected = f"a {type(default).__name__} or keyword arguments"
                 raise TypeError(f"{flow.__name__}() received {query!r}, but takes {expected}")
             return flow(client, structs.replace(query, **fields))
 

@@ -21,10 +21,19 @@ async def test_keywords_select_like_a_filter_object(url: str) -> None:
         assert client.work_list(query=WorkFilter(work_type="a", limit=1)) == expected
         with pytest.raises(TypeError, match="work_type"):
             client.work_list(worktype="a")  # type: ignore[call-overload]
-        with pytest.raises(TypeError, match="config='hex8_3p'"):
-            client.models("hex8_3p")  # type: ignore[call-overload]
     async with AsyncClient(url) as async_client:
         assert await async_client.work_list(work_type="a", limit=1) == expected
+
+
+def test_a_string_selects_a_config(url: str) -> None:
+    with Client(url) as client:
+        client.work_add_many([NewWork(work_type="a", work_id=config, config=config) for config in ("c1", "c2")])
+        assert [item.work for item in client.work_list("c1", work_type="a").items] == ["c1"]
+        assert client.models("hex8_3p") == client.models(config="hex8_3p")
+        with pytest.raises(TypeError, match="c2"):
+            client.models("c1", config="c2")
+        with pytest.raises(TypeError, match="PeerFilter"):
+            client.peers("c1")
 
 
 def test_a_false_filter_overrides_a_true_default(url: str, voter: Any) -> None:
