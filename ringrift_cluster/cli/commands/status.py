@@ -47,14 +47,19 @@ def status(
 
 
 def _with_reachable_voters(client: Client, value: Status) -> Status:
-    """Replace a follower's `voters_heard`, which lists only its replication source, with the voters' own view."""
-    if value.role != "follower":
+    """Replace `voters_heard` with the leader's view, or with the voters' own view if a follower knows of no leader.
+
+    A follower lists only its replication source, and a voter's connection to a frozen process stays open.
+    """
+    if value.role == "leader" or (value.role != "follower" and value.leader_id is None):
         return value
     try:
         voters = client.voters().voters
     except ClientError:
         return value
-    return replace(value, voters_heard=tuple(voter.node_id for voter in voters if voter.state != "silent"))
+    # The list includes nodes that are still catching up, which do not count toward the quorum.
+    reachable = {voter.node_id for voter in voters if voter.state != "silent"}
+    return replace(value, voters_heard=tuple(name for name in value.voters if name in reachable))
 
 
 def format_cluster_status(

@@ -101,8 +101,9 @@ def test_an_unreachable_voter_is_a_problem_before_its_node_is_suspect(
 
     def show(reachable: str, code: int) -> str:
         rows = [replace(row, node_id=f"v{n}", state="voter" if n in reachable else "silent") for n in "123"]
-        # A follower is in contact with one voter only, however many are up.
-        heard = ("v1",) if role == "follower" else tuple(f"v{n}" for n in reachable)
+        rows.append(replace(row, node_id="learner", state="catching up"))
+        # A follower is in contact with one voter only, and a voter stays connected to a frozen one.
+        heard = tuple(f"v{n}" for n in {"follower": "1", "voter": "123", "leader": reachable}[role])
         three = replace(status, role=role, leader_id="v1", voters=("v1", "v2", "v3"), voters_heard=heard)
         monkeypatch.setattr(Client, "status", lambda _: three)
         monkeypatch.setattr(Client, "voters", lambda _: replace(voter_list, voters=rows))
