@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
@@ -16,7 +16,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.config.prices import PRICE_FIELDS
+from ringrift_cluster.config.prices import PRICE_FIELDS, parse_price
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.settings import SettingView
@@ -106,8 +106,7 @@ def change(
     for text in fields:
         path, new_value = name_and_value(text, "the field")
         if current.name.startswith("machine/") and path in PRICE_FIELDS:
-            # The cluster parses the price. A new price replaces the old one, whichever field holds it.
-            value |= dict.fromkeys(PRICE_FIELDS) | {path: None if new_value == "null" else new_value}
+            value = _with_price(value, path, new_value)
             continue
         template_name = setting_fields.template_for_new_parameter(path, value)
         template = _read_job_template(call.client, template_name) if template_name else None
@@ -119,6 +118,15 @@ def change(
             raise fail(f"{error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
     call.emit(outcome, outcome_renderer(f"changed {name}: {', '.join(fields)}"))
+
+
+def _with_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:
+    """Replace a machine's price, whichever field holds it. Whole cents are sent in the form that 0.3.0 accepts."""
+    try:
+        price = {} if text == "null" else parse_price(field, text)
+    except ValueError as error:
+        raise fail(f"{error}.", EXIT_USAGE) from error
+    return {name: value for name, value in machine.items() if name not in PRICE_FIELDS} | price
 
 
 def _read_setting_to_change(client: Client, name: str) -> SettingView:

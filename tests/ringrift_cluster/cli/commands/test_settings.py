@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
+from ringrift_cluster.client import Client
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.cli.calls import UPGRADED
@@ -126,3 +127,16 @@ def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, vo
     fields = ("cents=38.5", "cents=7", "price_per_hour=0.005", "price_per_hour=2", "cents=null")
     assert [price_after(field) for field in fields] == [38.5, 7, 0.5, 200, None]
     cli("settings", "change", "machine/gpu-2", "cents=1", code=5)
+
+
+def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent, change_setting = [], Client.change_setting
+
+    def record(client: Client, name: str, value: Any, **options: Any) -> Any:
+        sent.append(value)
+        return change_setting(client, name, value, **options)
+
+    monkeypatch.setattr(Client, "change_setting", record)
+    cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
+    cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
+    assert [(value["cents"], "price_per_hour" in value) for value in sent] == [(38, False)]
