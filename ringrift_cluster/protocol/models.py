@@ -60,6 +60,8 @@ class ModelView(Struct, frozen=True):
     missing: str = ""
     #: The model's opponents, sorted by number of games, highest first. A long list is truncated.
     opponents: list[Opponent] = []
+    #: The ISO 4217 code of the currency of `derivation.cost`.
+    currency: str = "USD"
 
 
 #: A model name: `champion`, a generation such as `g12`, or at least 6 leading digits of a sha256.

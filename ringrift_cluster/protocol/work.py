@@ -172,6 +172,8 @@ class WorkView(Struct, frozen=True):
     names: dict[str, str] = {}
     #: If the latest job belongs to a gang, the jobs of all its members in rank order. `jobs` lists only rank 0.
     members: list[Job] = []
+    #: The ISO 4217 code of the currency of `derivation.cost`.
+    currency: str = "USD"
 
 
 class QueueStatus(Struct, frozen=True):

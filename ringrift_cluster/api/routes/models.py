@@ -77,9 +77,8 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
         ),
         derivation,
     )
-    return ModelView(
-        model, gauntlets, derivation, names, reproductions.reproduction_obstacle(state, model), opponent_results
-    )
+    obstacle = reproductions.reproduction_obstacle(state, model)
+    return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency)
 
 
 def _opponent_results(state: State, model: Model) -> list[Opponent]:

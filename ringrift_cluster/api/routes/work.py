@@ -269,4 +269,5 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     names = short_names(state, digests, derivation)
     members = gang_members.members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
     why = SchedulingExplainer(state).explain_item(item)
-    return WorkView(with_spec_defaults(item), why, state.jobs.get(item.job), jobs, derivation, names, members)
+    job = state.jobs.get(item.job)
+    return WorkView(with_spec_defaults(item), why, job, jobs, derivation, names, members, state.billing.currency)

@@ -9,12 +9,11 @@ from typing import Annotated
 from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
-from ringrift_cluster.cli.render.format import Quantity, format_duration
+from ringrift_cluster.cli.render.format import format_duration
+from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
-from statemachine.schema.models import Cost
 
-HOUR_MS = 3_600_000
 #: Maximum number of machines without a price that are listed by name.
 MAX_LISTED_UNPRICED = 5
 
@@ -39,7 +38,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
     yield Table(
         ["config", "node", "jobs", "machine time", value.currency],
         (
-            [config, node, jobs, format_duration(amount.machine_ms), _format_cost(amount)]
+            [config, node, jobs, format_duration(amount.machine_ms), format_cost(amount)]
             for config, node, jobs, amount in (*job_rows, *idle_rows)
         ),
     )
@@ -48,7 +47,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
         spent[row.config] += row.cost.cent_ms
     for config, elo in group_under_parents(value.elo.items(), lambda row: row[0], branches):
         has_unit_cost = elo > 0 and spent[config]
-        unit_cost = f", {_format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
+        unit_cost = f", {format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
         yield f"{config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
         more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
@@ -56,26 +55,14 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
             f"no price is set for {', '.join(unpriced[:MAX_LISTED_UNPRICED])}{more}; "
             f"run `ringrift-node settings change machine/{unpriced[0]} price_per_hour=PRICE`"
         )
-    if not value.historical_prices and _format_cost(value.total):
+    if not value.historical_prices and format_cost(value.total):
         yield "current prices are applied to the whole period; the price history requires feature level 4"
 
 
 def _summarize_bill(value: CostTable) -> str:
     if value.bill is None or value.idle is None:
         return f"jobs used {format_duration(value.total.machine_ms)}; this node's release does not report idle time"
-    if not _format_cost(value.bill):
+    if not format_cost(value.bill):
         return f"jobs {format_duration(value.total.machine_ms)}, idle {format_duration(value.idle.machine_ms)}"
-    bill, jobs, idle = (_format_money(amount.cent_ms) for amount in (value.bill, value.total, value.idle))
+    bill, jobs, idle = (format_money(amount.cent_ms) for amount in (value.bill, value.total, value.idle))
     return f"{bill} {value.currency} (jobs {jobs}, idle {idle})"
-
-
-def _format_cost(amount: Cost) -> Quantity:
-    """Format a cost in currency units, or return an empty string if no price is known."""
-    return Quantity("" if amount.unpriced_ms >= amount.machine_ms else _format_money(amount.cent_ms))
-
-
-def _format_money(cent_ms: float) -> str:
-    """Format an amount in currency units, with more than two decimal places only if it is below 0.1."""
-    amount = cent_ms / HOUR_MS / 100
-    places = next((places for places in range(2, 7) if amount >= 10 ** (1 - places)), 2)
-    return f"{amount:,.{places}f}"

@@ -114,7 +114,7 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     )
     lines = [("sha256", model.digest)]
     if value.derivation is not None:
-        lines += provenance_lines(value.derivation, value.names, model.created_at_ms)
+        lines += provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
         lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))
     test = next(
         (

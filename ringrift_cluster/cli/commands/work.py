@@ -266,7 +266,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "reproduces": _reproduction_text(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(
-            dict(provenance_lines(value.derivation, value.names, row.finished_at_ms or clock_ms))
+            dict(provenance_lines(value.derivation, value.names, row.finished_at_ms or clock_ms, value.currency))
             if value.derivation
             else {}
         ),

@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from ringrift_cluster.cli.render.format import format_count, format_duration, shorten_digest
+from ringrift_cluster.cli.render.money import format_cost
 from statemachine.schema.models import Cost, Derivation, Source, Window
 from statemachine.settings.projects import DIRTY
 
-HOUR_MS = 3_600_000
 
-
-def provenance_lines(value: Derivation, names: Mapping[str, str], made_ms: int) -> Iterator[tuple[str, str]]:
+def provenance_lines(
+    value: Derivation, names: Mapping[str, str], made_ms: int, currency: str
+) -> Iterator[tuple[str, str]]:
     """Yield a label and a text for each known part of a derivation.
 
     `names` maps model digests to display names. `made_ms` is the time at which the job finished.
@@ -31,7 +32,7 @@ def provenance_lines(value: Derivation, names: Mapping[str, str], made_ms: int) 
             )
     if value.state:
         yield "state", f"continued from {shorten_digest(value.state)}"
-    yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost)}"
+    yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost, currency)}"
 
 
 def format_version_count(count: int) -> str:
@@ -61,22 +62,14 @@ def format_code_version(version: str, commit: str) -> str:
     return f"{name if ' ' in name else name[:12]}{changed}"
 
 
-def describe_machine_cost(cost: Cost) -> str:
+def describe_machine_cost(cost: Cost, currency: str) -> str:
     """Describe the machine time used, and its cost where prices are known."""
     text = f"{format_duration(cost.machine_ms)} of machine time"
-    if not (cents := format_cents(cost)):
+    if not (amount := format_cost(cost)):
         return text
-    return f"{text}, {cents} cents" + (
+    return f"{text}, {amount} {currency}" + (
         f" and {format_duration(cost.unpriced_ms)} without a price" if cost.unpriced_ms else ""
     )
-
-
-def format_cents(cost: Cost) -> str:
-    """Format a cost in cents, or return an empty string if no price is known."""
-    if cost.unpriced_ms >= cost.machine_ms:
-        return ""
-    cents = cost.cent_ms / HOUR_MS
-    return f"{cents:,.0f}" if cents >= 10 or not cents else f"{cents:.2g}"
 
 
 def _format_game_sources(sources: tuple[Source, ...], names: Mapping[str, str]) -> str:

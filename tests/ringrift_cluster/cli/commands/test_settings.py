@@ -12,8 +12,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
 from ringrift_cluster.client import Client
-from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.types import Needs
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
 from tests.support.messages import mentions
@@ -140,3 +142,13 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypat
     cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
     cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
     assert [(value["cents"], "price_per_hour" in value) for value in sent] == [(38, False)]
+
+
+def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: Voter) -> None:
+    cli("feature-level", "4")
+    cli("settings", "change", "billing", "currency=EUR")
+    cli("settings", "change", "machine/gpu-1", "price_per_hour=3600")
+    voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
+    voter.run(PlaceWork("w", "gpu-1", 1, gpus=("GPU-0",)))
+    voter.pass_time(2)
+    assert "2.00 EUR" in cli("work", "show", "w")
