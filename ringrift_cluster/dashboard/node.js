@@ -166,7 +166,7 @@ export const node = {
             ["Last heartbeat", formatTime(toLocalTime(peer.heard_at_ms))],
             ["Hardware", join([facts.gpus.length > 0 && row.hardware, pluralize(facts.cpu_cores, "core"), pluralize(facts.cpu_slots, "CPU slot"), formatBytes(facts.ram_bytes)])],
             ["Disk", facts.disk_bytes > 0 && `${formatBytes(facts.disk_free_bytes)} of ${formatBytes(facts.disk_bytes)} available for jobs`],
-            ["Node", join([peer.role, facts.release, peer.address])],
+            ["Node", join([peer.role, row.ephemeral && "ephemeral", facts.release, peer.address])],
             ["Labels", facts.labels.join(", ")],
             ["Failures", peer.failures > 0 && number(peer.failures)],
           ].filter(([, value]) => value).map(([title, value]) => [h("dt", null, title), h("dd", null, value)])),

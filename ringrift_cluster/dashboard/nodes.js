@@ -7,7 +7,7 @@ import { readCached, store } from "./polling.js";
 import { formatDuration, formatList, join, number, pluralize, shortenDigests } from "./text.js";
 import { ALL, PAGE_SIZE, filterBar, inputFilter, link, pagedTable, selectFilter, statusLabel } from "./widgets.js";
 
-const STATES = { busy: "busy", partly_idle: "partly idle", idle: "idle", no_capacity: "accepts no jobs", unschedulable: "unschedulable", unreachable: "unreachable" };
+const STATES = { busy: "busy", partly_idle: "partly idle", idle: "idle", no_capacity: "accepts no jobs", unschedulable: "unschedulable", unreachable: "unreachable", left: "left" };
 // Maximum number of idle nodes whose reason is fetched. The other idle nodes usually have the same reason.
 const MAX_IDLE_REASONS = 6;
 // The age from which the view states how old the server's cached table is.
@@ -24,9 +24,9 @@ export const describeUtilization = ({ utilization, starting, unreachable, unit }
   unreachable > 0 && `${pluralize(unreachable, unit)} on unreachable nodes`,
 ]);
 
-function nameCell({ node_id: name, labels }) {
+function nameCell({ node_id: name, labels, ephemeral }) {
   const { leader_id: leader, voters } = store.status;
-  return [link("node", name), h("span", { class: "dim" }, join([leader === name ? "leader" : voters.includes(name) && "voter", ...labels]))];
+  return [link("node", name), h("span", { class: "dim" }, join([leader === name ? "leader" : voters.includes(name) && "voter", ephemeral && "ephemeral", ...labels]))];
 }
 
 function activityCell({ jobs, reason }) {

@@ -44,12 +44,12 @@ class NodeTableCache:
 def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
     """Return a row for every node, ordered by name, and their summary."""
     peers = sorted(state.peers.values(), key=lambda peer: natural_sort_key(peer.peer))
-    has_gpus = any(peer.facts.gpus for peer in peers)
+    has_gpus = any(peer.facts.gpus and not _has_left(peer) for peer in peers)
     rows = []
     total = allocated = running = unreachable = 0
     for peer in peers:
         rows.append(row := build_node_row(state, peer))
-        if row.gpus or not has_gpus:
+        if row.state != "left" and (row.gpus or not has_gpus):
             total += row.capacity
             allocated += row.allocated
             running += _allocated_capacity(
@@ -100,11 +100,12 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         capacity=capacity,
         allocated=allocated,
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
-        utilization=None if node_state == "unreachable" else _mean_utilization([peer]),
+        utilization=None if node_state in ("unreachable", "left") else _mean_utilization([peer]),
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
         price=cents_per_hour(state, peer.peer),
         release=facts.release,
         labels=facts.labels,
+        ephemeral=bool(peer.ephemeral),
     )
 
 
@@ -117,10 +118,14 @@ def _allocated_capacity(peer: Peer, jobs: Sequence[Job]) -> int:
     return min(sum(job.needs.cpu_slots for job in jobs), peer.facts.cpu_slots)
 
 
+def _has_left(peer: Peer) -> bool:
+    return peer.may_be_absent and peer.status is PeerStatus.DEAD
+
+
 def _classify(peer: Peer, capacity: int, allocated: int) -> tuple[NodeState, str]:
     """Return a node's state and, if it cannot be given jobs, the reason."""
-    if peer.left:
-        return "unreachable", f"left the cluster: {peer.left}"
+    if _has_left(peer):
+        return "left", f"left the cluster: {peer.left or 'the ephemeral node stopped sending heartbeats'}"
     if peer.status is not PeerStatus.ALIVE:
         return "unreachable", f"{peer.status}: no recent heartbeat"
     if peer.draining:

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Page
 
-NodeState = Literal["busy", "partly_idle", "idle", "no_capacity", "unschedulable", "unreachable"]
+NodeState = Literal["busy", "partly_idle", "idle", "no_capacity", "unschedulable", "unreachable", "left"]
 
 
 class TableQuery(Page, frozen=True, kw_only=True):
@@ -109,6 +109,7 @@ class NodeRow(Struct, frozen=True):
     """A summary of a node. Its capacity is counted in GPUs, or in CPU slots if it has no GPU."""
 
     node_id: str
+    #: `left` means that the node shut down, or that it is ephemeral and dead. Neither is a fault.
     state: NodeState
     #: Why the node is unschedulable or unreachable or, if requested with `explain`, why it has unallocated capacity.
     reason: str
@@ -128,10 +129,11 @@ class NodeRow(Struct, frozen=True):
     price: float | None
     release: str
     labels: tuple[str, ...]
+    ephemeral: bool
 
 
 class Capacity(Struct, frozen=True):
-    """The capacity of all nodes, counted in GPUs, or in CPU slots if no node has a GPU."""
+    """The capacity of the nodes that have not left, counted in GPUs, or in CPU slots if none of them has a GPU."""
 
     unit: Literal["GPU", "CPU slot"]
     total: int

@@ -192,7 +192,8 @@ async def nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
     candidates, summary = await read_state(call, read_rows, query)
 
     def text(row: NodeRow) -> str:
-        return " ".join((row.node_id, row.hardware, *row.labels, row.release, *row.jobs, row.reason))
+        kind = "ephemeral" if row.ephemeral else ""
+        return " ".join((row.node_id, kind, row.hardware, *row.labels, row.release, *row.jobs, row.reason))
 
     page, total = _select_page(
         candidates, query, lambda row: query.state in (None, row.state), text, _NODE_SORT_KEYS.get(query.sort)

@@ -7,8 +7,9 @@ from typing import Any
 import httpx
 import pytest
 
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, ReportJob
-from statemachine.commands.peers import DrainGpu, DrainPeer, JoinPeer, RecordHeartbeats
+from statemachine.commands.peers import DrainGpu, DrainPeer, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.support.memory_replica import MemoryReplica
@@ -99,3 +100,16 @@ async def test_an_unreachable_node_has_no_allocation(client: httpx.AsyncClient, 
     assert [(row["allocated"], row["utilization"]) for row in table["rows"]] == [(0, None), (0, None)]
     assert set(table["summary"]["unreachable"]) == {"gpu-1", "node-2"}
     assert [table["summary"]["capacity"][field] for field in ("allocated", "starting", "unreachable")] == [0, 0, 4]
+
+
+async def test_a_node_that_has_left_is_not_capacity(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
+    facts = PeerFacts(cpu_slots=8, gpus=(Gpu("spot-0", "NVIDIA L4", 1 << 34),))
+    replica.run(RaiseFeatureLevel(4), JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
+    assert await names(client, "nodes", text="ephemeral") == ["spot"]
+    replica.run(LeavePeer("node-10", 1, "maintenance"))
+    for _ in range(30):
+        replica.tick(5_000)
+        replica.run(RecordHeartbeats((Beat("gpu-1", 1), Beat("node-2", 1))))
+    table = await search(client, "nodes", state="left")
+    assert [row["node_id"] for row in table["rows"]] == ["node-10", "spot"]
+    assert [table["summary"]["capacity"][field] for field in ("total", "unreachable")] == [4, 0]
