@@ -103,13 +103,15 @@ async def test_an_unreachable_node_has_no_allocation(client: httpx.AsyncClient, 
 
 
 async def test_a_node_that_has_left_is_not_capacity(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    facts = PeerFacts(cpu_slots=8, gpus=(Gpu("spot-0", "NVIDIA L4", 1 << 34),))
+    facts = PeerFacts(cpu_slots=8, gpus=(Gpu("gpu", "NVIDIA L4", 1 << 34),), feature_level=4)
+    for peer in list(replica.live_state().peers.values()):
+        replica.run(JoinPeer(peer.peer, peer.incarnation, peer.boot_id, "follower", "", facts))
     replica.run(RaiseFeatureLevel(4), JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
     assert await names(client, "nodes", text="ephemeral") == ["spot"]
     replica.run(LeavePeer("node-10", 1, "maintenance"))
-    for _ in range(30):
+    for _ in range(40):
         replica.tick(5_000)
-        replica.run(RecordHeartbeats((Beat("gpu-1", 1), Beat("node-2", 1))))
+        replica.run(RecordHeartbeats((Beat("node-2", 1),)))
     table = await search(client, "nodes", state="left")
     assert [row["node_id"] for row in table["rows"]] == ["node-10", "spot"]
-    assert [table["summary"]["capacity"][field] for field in ("total", "unreachable")] == [4, 0]
+    assert [table["summary"]["capacity"][field] for field in ("total", "unreachable")] == [2, 1], "gpu-1 is unreachable"

@@ -131,13 +131,16 @@ def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, vo
     cli("settings", "change", "machine/gpu-2", "cents=1", code=5)
 
 
-def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
+    cli: Any, voter: Voter, monkeypatch: pytest.MonkeyPatch
+) -> None:
     sent, change_setting = [], Client.change_setting
 
     def record(client: Client, name: str, value: Any, **options: Any) -> Any:
         sent.append(value)
         return change_setting(client, name, value, **options)
 
+    voter.run(UPGRADED, RaiseFeatureLevel(3))
     monkeypatch.setattr(Client, "change_setting", record)
     cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
     cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
@@ -145,10 +148,11 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(cli: Any, monkeypat
 
 
 def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: Voter) -> None:
-    cli("feature-level", "4")
+    facts = replace(voter.machine.state.peers["gpu-1"].facts, feature_level=4)
+    voter.run(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
     cli("settings", "change", "billing", "currency=EUR")
     cli("settings", "change", "machine/gpu-1", "price_per_hour=3600")
     voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
-    voter.run(PlaceWork("w", "gpu-1", 1, gpus=("GPU-0",)))
+    voter.run(PlaceWork("w", "gpu-1", 2, gpus=("GPU-0",)))
     voter.pass_time(2)
     assert "2.00 EUR" in cli("work", "show", "w")
