@@ -125,6 +125,7 @@ class Overview(Struct, frozen=True):
     branches: tuple[Branch, ...]
     #: The generation name of each config's champion, such as `g12`.
     champion_names: dict[str, str]
+    evaluation_only_configs: tuple[str, ...]
 
 
 def cluster_overview(state: State) -> Overview:
@@ -150,6 +151,7 @@ def cluster_overview(state: State) -> Overview:
         matches=len(state.matches),
         branches=tuple(state.branches.values()),
         champion_names={key: f"g{state.models[digest].generation}" for key, digest in state.index.champions.items()},
+        evaluation_only_configs=tuple(key for key, config in state.configs().items() if config.evaluation_only),
     )
 
 

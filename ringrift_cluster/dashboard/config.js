@@ -1,6 +1,7 @@
 // The view of one game config: its champion, Elo history, training losses, self-play rate and model generations.
 
 import { h, table, withInlineCode } from "./dom.js";
+import { withParams } from "./address.js";
 import { chart, chartWithLegend, historyPoints } from "./chart.js";
 import { championHistory } from "./champions.js";
 import { modelButton } from "./download.js";
@@ -100,6 +101,7 @@ export const config = {
     const history = championHistory(name, rows, store.status.clock_ms);
     const { champion } = history;
     const totals = store.status.totals[name];
+    const isEvaluationOnly = store.status.evaluation_only_configs.includes(name);
     const line = championLine(history, 0);
     const unpromoted = rows.filter((row) => !row.promoted_at_ms);
     const configSchedule = schedule?.configs.find((row) => row.config === name);
@@ -109,7 +111,7 @@ export const config = {
     const details = [...stages.map((stage) => [stage.stage, stage.state]), ...(configSchedule ? schedulingDetails(configSchedule) : [])].filter(([, value]) => value);
     return [
       h("header", { class: "view-header" },
-        h("h1", null, champion ? `${name}: ${line.now} Elo (95 % CI)${history.gain ? `, ${line.note}` : ""}` : `${name} has no rated champion yet`),
+        h("h1", null, champion ? `${name}: ${line.now} Elo (95 % CI)${history.gain ? `, ${line.note}` : ""}` : `${name} ${isEvaluationOnly ? "only plays matches" : "has no rated champion yet"}`),
         h("div", { class: "actions" }, h("a", { class: "button", href: `#games/${encodeURIComponent(name)}` }, "View games"), champion && modelButton(champion.model, "Download champion"),
           hasScope("submit") && rows.length > 0 && h("a", { class: "button", href: `#cup/${encodeURIComponent(name)}` }, "Tournament …"), rangeButtons())),
       h("p", { class: "dim" }, join([
@@ -118,7 +120,8 @@ export const config = {
         unpromoted.length > 0 && "hollow markers are candidates that were not promoted",
       ])),
       branchRelation(name),
-      strengthChart([line, ...(unpromoted.length ? [{ name: "candidates", kind: 0, pointsOnly: true, points: unpromoted.map(modelPoint) }] : [])], `Elo of ${name}`),
+      isEvaluationOnly && h("p", null, h("a", { href: withParams("#tests", { config: name }) }, `A/B tests of ${name}`)),
+      (!isEvaluationOnly || rows.length > 0) && strengthChart([line, ...(unpromoted.length ? [{ name: "candidates", kind: 0, pointsOnly: true, points: unpromoted.map(modelPoint) }] : [])], `Elo of ${name}`),
       lossCurves(runs),
       h("div", { class: "two" },
         finalLossChart(trainingJobs.ended_jobs, halfWidth),

@@ -9,7 +9,7 @@ import { costPanel } from "./cost.js";
 import { allocationHeading, describeUtilization } from "./nodes.js";
 import { alertList, collectAlerts } from "./alerts.js";
 import { store, toLocalTime } from "./polling.js";
-import { capitalize, formatRating, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
+import { capitalize, formatList, formatRating, margin95, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
 import { chartWidth, link, loading } from "./widgets.js";
 
 const DAY_MS = 86_400_000;
@@ -68,6 +68,15 @@ function branchLinks(histories) {
   return links.length > 0 && h("p", { class: "dim" }, links.map((element, index) => [index > 0 && " · ", element]));
 }
 
+const isTrained = (config) => store.status.totals[config] && !store.status.evaluation_only_configs.includes(config);
+
+/** Point to the results of configs without training, which have no champions to chart. */
+const evaluationOnlyNote = (configs, withHeading) => configs.length > 0 && [
+  withHeading && h("h1", null, "No config is being trained"),
+  h("p", { id: "evaluation-only", class: "dim" }, `${formatList(configs)} only ${configs.length === 1 ? "plays" : "play"} matches. See the `,
+    h("a", { href: "#tests" }, "A/B tests"), " and the ", h("a", { href: "#queue" }, "tournaments"), "."),
+];
+
 function utilizationPanel() {
   if (!store.nodes) return loading();
   const { rows, summary: { capacity, by_state: counts } } = store.nodes;
@@ -104,15 +113,19 @@ export const strength = {
   draw() {
     const { status, champions } = store;
     if (!champions) return h("h1", null, "Loading…");
-    const histories = championHistories(champions.configs, status.clock_ms).filter((history) => isGame(history.name, status.branches) && (history.steps.length || status.totals[history.name]));
+    const histories = championHistories(champions.configs, status.clock_ms).filter((history) => isGame(history.name, status.branches) && (history.steps.length || isTrained(history.name)));
+    const isEvaluationOnly = !histories.length && status.evaluation_only_configs.length > 0;
     const alerts = collectAlerts();
     const lines = histories.map(championLine);
     return [
-      h("header", { class: "view-header" }, h("h1", null, progressHeading(histories, status.clock_ms)), rangeButtons()),
-      h("p", { class: "dim" }, "Elo rating of each game config's champion. Each step is a promotion. The band and ± show the 95 % confidence interval (CI)."),
-      branchLinks(histories),
-      strengthChart(lines, progressHeading(histories, status.clock_ms)),
-      !lines.some((line) => line.points.length) && pipelineProgress(),
+      !isEvaluationOnly && [
+        h("header", { class: "view-header" }, h("h1", null, progressHeading(histories, status.clock_ms)), rangeButtons()),
+        h("p", { class: "dim" }, "Elo rating of each game config's champion. Each step is a promotion. The band and ± show the 95 % confidence interval (CI)."),
+        branchLinks(histories),
+        strengthChart(lines, progressHeading(histories, status.clock_ms)),
+        !lines.some((line) => line.points.length) && pipelineProgress(),
+      ],
+      evaluationOnlyNote(status.evaluation_only_configs, isEvaluationOnly),
       h("div", { class: "three" },
         h("section", { id: "needs" }, h("h2", null, alerts.length ? pluralize(alerts.length, "alert") : "No alerts"), alertList(alerts)),
         h("section", { id: "at-work" }, utilizationPanel()),

@@ -50,7 +50,7 @@ export function selectFilter(label, name, params, options) {
 
 export const filterBar = (...filters) => h("div", { key: "filters", class: "filters" }, filters);
 export const ALL = ["", "all"];
-export const configNames = () => Object.keys(store.status.totals).filter(Boolean).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
+export const configNames = () => [...new Set([...Object.keys(store.status.totals), ...store.status.evaluation_only_configs])].filter(Boolean).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
 
 /** Wrap a table so that it scrolls sideways if the screen is too narrow for it. */
 export const scrollable = (label, content) => h("div", { key: label, class: "scroll sideways", tabindex: 0, role: "region", "aria-label": label }, content);

@@ -147,6 +147,8 @@ class Status(Struct, frozen=True):
     event_seq: int = 0
     #: The generation name of each config's champion, such as `g12`.
     champion_names: dict[str, str] = {}
+    #: The game configs that only play matches, and therefore have no training pipeline.
+    evaluation_only_configs: tuple[str, ...] = ()
 
 
 class NotReady(Struct, frozen=True):
