@@ -37,11 +37,25 @@ const details = (job, item) => h("div", { class: "two" },
     ["Code version", job.version && shortenDigests(job.version)],
   ]));
 
+const jobName = (name, isCurrent) => (isCurrent ? h("strong", null, shortenDigests(name)) : link("job", name));
+
+/** Render the members of a job's gang. The API lists their details only for the work item's latest gang. */
+function gangSection(job, latestMembers) {
+  const rows = Array.from({ length: job.needs.nodes }, (_, rank) => {
+    const name = rank ? `${job.gang.first_job}.r${rank}` : job.gang.first_job;
+    const member = [job, ...latestMembers].find((candidate) => candidate.job === name);
+    return [rank, [jobName(name, name === job.job), h("span", { class: "dim" }, member?.error.split("\n")[0])], member && link("node", member.peer), member && jobStatus(member.actual)];
+  });
+  return h("section", { key: "gang", id: "gang", class: "part" },
+    h("h2", null, `Gang of ${pluralize(rows.length, "node")}`, h("small", null, "each rank has its own logs, and rank 0 reports the outputs")),
+    table(["Rank", "Job", "Node", "Status"], rows));
+}
+
 function attemptsSection(job, attempts, item) {
   return h("section", { id: "attempts", class: "part" },
     h("h2", null, "Attempts", item && item.grants > attempts.length && h("small", null, `the last ${number(attempts.length)} of ${number(item.grants)}`)),
     table(["Job", "Node", "Status", "Duration"], attempts.map((attempt) => [
-      [attempt.job === job.job ? h("strong", null, shortenDigests(attempt.job)) : link("job", attempt.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
+      [jobName(attempt.job, attempt.job === job.job), h("span", { class: "dim" }, attempt.error.split("\n")[0])],
       link("node", attempt.peer), jobStatus(attempt.actual), duration(attempt),
     ]), [3]));
 }
@@ -63,12 +77,13 @@ export const job = {
   async load(name, params) {
     const { job: record, work } = await readCached(recordPath("jobs", name), 1);
     refreshLogs(name, isActive(record), params);
-    const itemDetails = work && await readCached(recordPath("work", record.work), 30).catch(() => null);
-    // The job itself is more recent than its copy in the cached list, and may be too old to be listed.
-    const attempts = [record, ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
-    return { job: record, item: work && withWorkDefaults(work), attempts, names: itemDetails?.names ?? {} };
+    const itemDetails = work && await readCached(recordPath("work", record.work), record.gang ? 4 : 30).catch(() => null);
+    // The job itself is more recent than its copy in the cached list, and may be too old to be listed. A gang is one
+    // attempt, which its rank 0 represents.
+    const attempts = [...(record.gang?.rank ? [] : [record]), ...(itemDetails?.jobs ?? []).filter((attempt) => attempt.job !== name)].sort((a, b) => b.fence - a.fence);
+    return { job: record, item: work && withWorkDefaults(work), attempts, members: itemDetails?.members ?? [], names: itemDetails?.names ?? {} };
   },
-  draw(name, { job: record, item, attempts, names }, params) {
+  draw(name, { job: record, item, attempts, members, names }, params) {
     const inputs = [
       ...(item?.spec.inputs ?? []).map((input) => ({ ...input, note: names[input.digest] })),
       ...(item?.window ?? []).map((digest) => ({ name: digest, digest, note: "training window" })),
@@ -79,6 +94,7 @@ export const job = {
         isActive(record) && hasScope("submit") && h("a", { class: "button", href: `#stop/${encodeURIComponent(name)}` }, "Stop …")),
       record.error && h("p", { class: "bad error", tabindex: 0 }, join([record.error_class, record.error])),
       details(record, item),
+      record.gang && gangSection(record, members),
       logSection(name, params),
       attemptsSection(record, attempts, item),
       h("div", { class: "two part" },

@@ -23,9 +23,11 @@ export async function drainDialog(name, actionForm) {
 }
 
 export async function workDialog(name, actionForm) {
-  const { work: record, why, jobs } = await read(recordPath("work", name));
+  const { work: record, why, jobs: attempts, members } = await read(recordPath("work", name));
   const item = withWorkDefaults(record);
   const { spec, status } = item;
+  // The latest attempt of a gang has a job on each of its nodes.
+  const jobs = members.length ? [...members, ...attempts.slice(1)] : attempts;
   const isUnfinished = ["pending", "claimed", "running"].includes(status);
   return {
     title: name,
