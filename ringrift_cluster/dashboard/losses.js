@@ -35,7 +35,8 @@ async function fetchQueuedRuns() {
 }
 
 async function readRunsOfConfig(config, limit) {
-  const { rows, total } = await readCached(withParams("search/jobs", { work_type: "training", config, limit: Math.min(3 * limit, 1_000) }), 9, 60);
+  // Only rank 0 of a gang records losses.
+  const { rows, total } = await readCached(withParams("search/jobs", { work_type: "training", config, members: "false", limit: Math.min(3 * limit, 1_000) }), 9, 60);
   const attemptsByItem = [...Map.groupBy(rows, (job) => job.work_id).values()];
   const runs = attemptsByItem.slice(0, limit).reverse().map(([job]) => {
     const run = runsByJob.get(job.job) ?? { nextMs: 0 };

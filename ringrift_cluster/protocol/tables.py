@@ -29,6 +29,7 @@ class WorkTableQuery(TableQuery, frozen=True, kw_only=True):
 
 class JobSearch(WorkTableQuery, frozen=True, kw_only=True):
     node: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
+    members: Annotated[bool, Meta(description="Include the jobs of a gang other than its rank 0.")] = True
     sort: Annotated[
         Literal["age", "job", "work_type", "config", "node", "status", "duration"],
         Meta(description="The column to sort by. `age` lists the newest job first."),

@@ -67,6 +67,7 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         return (
             job.actual in statuses
             and query.node in ("", job.peer)
+            and (query.members or not job.rank)
             and query.work_type in ("", job.work_type)
             and query.config in ("", job.config)
         )
