@@ -1,7 +1,7 @@
 // Buttons that download files. A plain link would not work, because the request needs the Authorization header.
 
 import { h } from "./dom.js";
-import { readFile } from "./api.js";
+import { read, readFile } from "./api.js";
 
 const RETRY_DELAY_MS = 1_500;
 const MAX_ATTEMPTS = 40;
@@ -18,12 +18,13 @@ async function fetchFile(path) {
   }
 }
 
-export function downloadButton(path, fileName, label) {
+/** Render a button that saves a file. `readSuffix` returns text to append to the file name. */
+export function downloadButton(path, fileName, label, readSuffix = () => "") {
   async function start({ currentTarget: button }) {
     button.disabled = true;
     try {
       const url = URL.createObjectURL(await fetchFile(path));
-      h("a", { href: url, download: fileName }).click();
+      h("a", { href: url, download: fileName + await readSuffix() }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
     } catch (error) {
       alert(`The download of ${fileName} failed: ${error.message}`);
@@ -33,5 +34,8 @@ export function downloadButton(path, fileName, label) {
   return h("button", { onclick: start, title: `Download ${fileName}` }, label);
 }
 
-export const artifactButton = (digest, fileName, label) => downloadButton(`artifacts/${digest}?bring=true`, fileName, label);
-export const modelButton = (digest, label) => artifactButton(digest, `${digest.slice(0, 12)}.pt`, label);
+/** Return the extension that identifies a file's format, including that of a wrapper, as in ".bin.gz". */
+export const formatSuffix = (name) => /(\.[a-z][^./]*)?\.(gz|bz2|xz|zst|tar)$|\.[^./]+$/i.exec(name)?.[0] ?? "";
+
+export const artifactButton = (digest, fileName, label, readSuffix) => downloadButton(`artifacts/${digest}?bring=true`, fileName, label, readSuffix);
+export const modelButton = (digest, label) => artifactButton(digest, digest.slice(0, 12), label, async () => formatSuffix((await read(`artifacts/${digest}/info`)).artifact.name));

@@ -1,4 +1,4 @@
-"""Tests of how the dashboard shows gangs and configs that only play matches."""
+"""Tests of how the dashboard shows gangs, models of any format, and configs that only play matches."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
+from ringrift_cluster.client.operations.outputs import format_suffix
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.dashboard.page import DIALOG, Page
 from tests.support.feeding import Voter, services_of
@@ -41,6 +42,26 @@ def test_every_rank_of_a_gang_is_linked_and_the_gang_is_one_attempt(page: Page, 
     assert page.count("#attempts tbody tr") == 1
     page.follow("#job/w.1", "#gang")
     page.wait("w.1:", "h1")
+
+
+def test_the_curves_of_a_gang_are_those_of_rank_0(page: Page, url: str) -> None:
+    page.open(f"{url}/health")
+    script = """
+    const [config, done] = arguments
+    import('./dashboard/losses.js').then(({ readRuns }) => readRuns([config], 5))
+      .then(([{ runs }]) => done(runs.map((run) => run.job.job)))
+    """
+    assert page.browser.execute_async_script(script, CONFIG) == ["w.1"]
+
+
+def test_a_model_is_downloaded_with_the_extension_of_its_file(page: Page, url: str) -> None:
+    page.open(f"{url}/health")
+    script = """
+    const [names, done] = arguments
+    import('./dashboard/download.js').then(({ formatSuffix }) => done(names.map(formatSuffix)))
+    """
+    names = ["model.pt", "out/net.bin.gz", "net.1.gz", "saved.tar", "v1.0/weights", "a.b.onnx"]
+    assert page.browser.execute_async_script(script, names) == [format_suffix(name) for name in names]
 
 
 def test_an_evaluation_only_config_leads_to_its_tests_instead_of_a_chart(page: Page, url: str) -> None:
