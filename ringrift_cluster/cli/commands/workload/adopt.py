@@ -387,7 +387,7 @@ def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
 
 
 def _wait_for_first_job(client: Client, key: str) -> None:
-    """Print the status of the first pipeline stage until a job is running or the timeout expires."""
+    """Print the status of the first pipeline stage until a job is assigned or the timeout expires."""
     last_line, deadline = "", time.monotonic() + FIRST_JOB_TIMEOUT_S
     while time.monotonic() < deadline:
         stages = [
@@ -402,7 +402,7 @@ def _wait_for_first_job(client: Client, key: str) -> None:
         if line != last_line:
             print_text(line, err=True)
             last_line = line
-        if any(stage.running for stage in stages):
+        if any(stage.running or stage.starting for stage in stages):
             return
         time.sleep(POLL_INTERVAL_S)  # The leader queues the first work items within a second or two.
 
