@@ -144,13 +144,13 @@ def start(
 def listing(call: CliContext, limit: Limit = 50) -> None:
     """List searches, newest first."""
     columns = (
-        "search=search_id status when:ago generation evaluations failed=failures estimate best_evaluation parameters "
-        "reason"
+        "search=search_id status when:ago generation evaluations failed=failures estimate_(95%_CI) best_evaluation "
+        "parameters reason"
     )
     cells: Cells = {
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "generation": lambda row: f"{row.generation}/{row.generations}",
-        "estimate": lambda row: row.estimate and _format_estimate(row.estimate),
+        "estimate_(95%_CI)": lambda row: row.estimate and _format_estimate(row.estimate),
         "best_evaluation": lambda row: row.best and row.best.fitness,
         "parameters": lambda row: row.best and row.best.params,
     }
