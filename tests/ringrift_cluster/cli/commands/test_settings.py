@@ -15,7 +15,7 @@ from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
-from statemachine.types import Needs
+from statemachine.types import Gpu, Needs
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
 from tests.support.messages import mentions
@@ -148,7 +148,7 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
 
 
 def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: Voter) -> None:
-    facts = replace(voter.machine.state.peers["gpu-1"].facts, feature_level=4)
+    facts = replace(UPGRADED.facts, cpu_slots=1, gpus=(Gpu("GPU-0", memory_bytes=1 << 34),))
     voter.run(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
     cli("settings", "change", "billing", "currency=EUR")
     cli("settings", "change", "machine/gpu-1", "price_per_hour=3600")
