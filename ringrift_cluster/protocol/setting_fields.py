@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.text import numbers
 from executors.text.suggestions import known_names_hint
@@ -79,6 +80,10 @@ def template_for_new_parameter(path: str, value: Any) -> str:
 def unused_parameter_error(path: str, name: str, template: Template) -> str:
     """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
     parameter, parameters = path.rpartition(".")[2], templates.used_parameter_names(template)
+    program = engine_modes.find_program(template.argv)
+    if program is not None and program.weights:
+        # These programs get tuned weights without a placeholder. An empty parameter restores the original weights.
+        parameters.add(templates.WEIGHTS)
     return (
         ""
         if parameter in parameters

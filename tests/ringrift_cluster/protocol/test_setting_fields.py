@@ -70,3 +70,9 @@ def test_only_a_parameter_that_is_not_there_yet_has_to_be_one_that_the_template_
     problem = setting_fields.unused_parameter_error("a.params.stesp", "train", template)
     assert "stesp" in problem
     assert "steps, rate" in problem
+
+
+def test_weights_is_a_parameter_only_of_programs_that_get_heuristic_weights():
+    built_in = Template(("{python}", "-m", "executors.workloads.selfplay"))
+    assert setting_fields.unused_parameter_error("selfplay.stage.params.weights", "selfplay", built_in) == ""
+    assert setting_fields.unused_parameter_error("selfplay.stage.params.weights", "own", Template(("play",)))
