@@ -43,6 +43,7 @@ from ringrift_cluster.protocol.problems import ProblemDocument as Problem
 from ringrift_cluster.protocol.projects import NewVersion
 from ringrift_cluster.protocol.schedule import OfWork
 from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart
+from ringrift_cluster.protocol.sprt import SprtBounds
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentQuery, SshTournamentRun
 from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.protocol.tournaments import MatchGames, NewTournament
@@ -108,6 +109,7 @@ __all__ = [
     "SearchReport",
     "SearchStart",
     "Source",
+    "SprtBounds",
     "SshTournamentQuery",
     "SshTournamentRun",
     "Tally",

@@ -77,7 +77,9 @@ def test_missing_game_and_foreign_file_are_reported(tmp_path: Path) -> None:
     file = played(tmp_path, "connect4_2p", "random")
     with pytest.raises(WorkloadError, match=r"\b4\b"):
         show.read(file, 4)
+    foreign = tmp_path / "games.bin"
+    foreign.write_bytes(bytes(range(256)))
     with pytest.raises(GameDisplayError, match=r"\[show\]"):
-        shown_games.run(tmp_path / "place", shown_games.BUILT_IN, Path(__file__), "connect4_2p", 1)
+        shown_games.run(tmp_path / "place", shown_games.BUILT_IN, foreign, "connect4_2p", 1)
     assert len(shown_games.run(tmp_path / "place", shown_games.BUILT_IN, file, "connect4_2p", 3)) > 4
     assert not (tmp_path / "place").exists()
