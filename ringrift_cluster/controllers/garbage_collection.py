@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringrift_cluster.controllers.training.state import retained_states
+from ringrift_cluster.controllers.training.state import models_by_stored_state, retained_states
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
@@ -140,6 +140,8 @@ def _expired_models(state: State, key: str) -> Iterator[Expiry]:
     ]
     former = [model.digest for model in deletable if model.status is _FORMER]
     max_rejected = state.retention.rejected_models
+    # Training that continues from a state also needs the weights of the same training job.
+    resumable = set(models_by_stored_state(state, key).values())
     for digests, reason in (
         (
             rejected[: max(len(rejected) - max_rejected, 0)],
@@ -147,7 +149,7 @@ def _expired_models(state: State, key: str) -> Iterator[Expiry]:
         ),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
     ):
-        yield from ((digest, reason) for digest in digests if digest in state.artifacts)
+        yield from ((digest, reason) for digest in digests if digest in state.artifacts and digest not in resumable)
 
 
 def _expired_states(state: State) -> Iterator[Expiry]:

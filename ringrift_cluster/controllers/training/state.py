@@ -44,17 +44,30 @@ def _own_models_newest_first(state: State, key: str) -> Iterator[Model]:
         yield state.models[digest]
 
 
+def models_by_stored_state(state: State, key: str) -> dict[str, str]:
+    """Map each stored state of a config, newest first, to the model that training would continue with it.
+
+    If a training job produced several models, that model is the last one.
+    """
+    models: dict[str, str] = {}
+    for model in _own_models_newest_first(state, key):
+        if model.state and model.state in state.artifacts:
+            models.setdefault(model.state, model.digest)
+    return models
+
+
 def retained_states(state: State) -> set[str]:
     """Return the states that training, a new branch or a reproduction may need. Configs can share identical states."""
     models = [branch.model for branch in state.branches.values() if not branch.finished_at_ms]
-    retained = set()
+    retained: set[str] = set()
     for key in state.index.models:
         champion = queries.champion_digest(state, key)
         if key in state.branches and state.branches[key].finished_at_ms:
             models.append(champion)  # The parent may still take the branch over.
             continue
-        recent = list(_own_models_newest_first(state, key))
-        models += islice((model.digest for model in recent if is_available(state, model.state or "")), NEWEST_RETAINED)
+        stored_states = models_by_stored_state(state, key)
+        retained.update(islice((digest for digest in stored_states if is_available(state, digest)), NEWEST_RETAINED))
+        recent = _own_models_newest_first(state, key)
         # A rollback restores the previous champion, from which a branch may then start.
         models += islice((model.digest for model in recent if model.status is ModelStatus.FORMER), 1)
         for digest in (champion, *queries.candidate_digests(state, key)):

@@ -19,6 +19,7 @@ from statemachine.commands.models import PromoteModel
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.settings import Retention
 from statemachine.settings.game_configs import Stage, Step
 from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Evidence, Output
@@ -97,6 +98,42 @@ def test_training_continues_from_its_state_although_every_candidate_is_rejected(
     assert digest_of(f"{models[0].work} 1") not in fleet.state.artifacts
     readers = {item.spec.work_type for item in fleet.state.work.values() if "state" in fleet.inputs(item.work)}
     assert readers == {"training"}
+
+
+def test_retention_keeps_the_model_of_each_stored_state() -> None:
+    fleet = Pipeline(score=0)
+    fleet.apply(setting("retention", Retention(rejected_models=0)))
+    fleet.run_until(lambda: [model.status for model in fleet.trained()] == [ModelStatus.REJECTED] * 4)
+    fleet.decide()
+    fleet.decide()
+    models = fleet.trained()
+
+    assert [model.digest in fleet.state.artifacts for model in models] == [False, False, True, True]
+    for previous, model in pairwise(models):
+        assert fleet.inputs(model.work)["init"] == previous.digest
+
+
+class ManyCheckpoints(Pipeline):
+    """A pipeline in which each training job leads to three models."""
+
+    def result(self, job: Job) -> CompleteJob:
+        if job.work_type != "pack":
+            return super().result(job)
+        outputs = tuple(Output(f"epoch_{n}", digest_of(f"{job.work} epoch {n}"), 10, "model") for n in (8, 9, 10))
+        return CompleteJob(job.job, job.fence, outputs=outputs)
+
+
+@pytest.mark.parametrize(("has_state", "score"), [(True, 0), (False, 4)])
+def test_training_starts_from_the_last_of_several_checkpoints(has_state: bool, score: int) -> None:
+    fleet = ManyCheckpoints(score)
+    if not has_state:
+        fleet.apply(setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
+    fleet.run_until(lambda: len(fleet.trained()) == 9)
+    first, second, third = fleet.trained()[::3]
+
+    for previous, model in ((first, second), (second, third)):
+        assert fleet.inputs(model.work)["init"] == digest_of(f"{previous.work}-pack epoch 10")
+    assert {second.state, third.state} <= fleet.stored_states()
 
 
 def test_training_falls_back_if_its_state_is_removed_or_lost_and_restarts_from_an_imported_champion() -> None:
