@@ -14,6 +14,9 @@ class OutputFilter(Cursor, frozen=True, kw_only=True):
     test_id: Annotated[
         str, Meta(max_length=160, description="List the outputs of this A/B test, tournament or gating match.")
     ] = ""
+    config: Annotated[
+        str, Meta(max_length=160, description="Refuse the request if the item or test belongs to another game config.")
+    ] = ""
 
 
 class OutputFile(Struct, frozen=True):

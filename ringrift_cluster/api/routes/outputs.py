@@ -31,11 +31,23 @@ def listing(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
             raise Problem(
                 Code.NOT_FOUND, f"no work item {query.work_id!r} is known; its retention period may have expired"
             )
+        _check_config(query, item.spec.config)
         return OutputList(_item_outputs(state, item), "")
-    if query.test_id not in state.plans and query.test_id not in state.gauntlets:
+    test = state.plans.get(query.test_id) or state.gauntlets.get(query.test_id)
+    if test is None:
         raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating match {query.test_id!r} is known")
+    _check_config(query, test.spec.config)
     items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
     return OutputList([output for item in items for output in _item_outputs(state, item)], after)
+
+
+def _check_config(query: OutputFilter, config: str) -> None:
+    if query.config not in ("", config):
+        raise Problem(
+            Code.INVALID,
+            f"{query.work_id or query.test_id!r} belongs to {config or 'no config'}, not to {query.config}; "
+            "correct the config or the ID",
+        )
 
 
 def _item_outputs(state: State, item: Work) -> list[OutputFile]:

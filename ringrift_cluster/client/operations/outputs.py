@@ -57,6 +57,7 @@ class OutputOperations(Resource):
 
         With `join`, `path` is one file that receives all games, oldest first. This requires a text format such as PGN,
         SGF or JSON Lines. `newest` limits the download to the newest files that contain at least that many games.
+        If both `config` and `test_id` are set, the test must belong to that config.
         """
         suffix = format_suffix(path.name) if join else ""
         files = yield from _list_game_files(self.session, config, test_id, kind, newest, suffix)
@@ -95,7 +96,8 @@ def _list_game_files(
     files, games, after = list[OutputFile](), 0, ""
     while True:
         if test_id:
-            outputs = yield from session.get("/outputs", OutputList, OutputFilter(test_id=test_id, after=after))
+            test_query = OutputFilter(test_id=test_id, config=config, after=after)
+            outputs = yield from session.get("/outputs", OutputList, test_query)
             kinds = (kind,) if kind else ("games", "records")
             # Reversing the complete list restores the order of the files within each work item.
             by_item: dict[str, list[OutputFile]] = {}

@@ -102,6 +102,7 @@ def test_games_of_a_test_are_joined_oldest_first(cli: Any, worker: Worker, here:
     cli("games", "get", CONFIG, "--test", "test", "--out", "all")
     assert len(contents(here / "all")) == 5
     cli("games", "get", CONFIG, "--test", "none", code=5)
+    assert CONFIG in cli("games", "get", "square8_2p", "--test", "test", code=1)
     assert {path.name for path in here.iterdir()} == {"a", "b", "test.pgn", "all"}
 
 
