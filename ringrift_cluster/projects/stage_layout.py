@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -115,11 +115,18 @@ def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
 
 
-def warnings_below_level_4(programs: Mapping[str, Template]) -> Iterator[str]:
-    """Yield a warning for each stage that runs below feature level 4, but not as it did in its trial."""
+def feature_level_notes(programs: Mapping[str, Template], level: int, evaluation_kinds: Iterable[str]) -> Iterator[str]:
+    """Yield a note for each stage whose files are handled differently below and from feature level 4.
+
+    `evaluation_kinds` are the kinds of the evaluation's trial outputs, which its template may not declare.
+    """
     for name, program in programs.items():
         reads_data = chain_placeholders(name, programs)[0] == stage_inputs.DATA
-        if reads_data and stage_inputs.DATA in templates.input_placeholders(program)[1]:
+        if level < 4 and reads_data and stage_inputs.DATA in templates.input_placeholders(program)[1]:
             yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
-    if "games" in stage_inputs.output_kinds(programs["evaluation"]):
+    if "games" not in (*stage_inputs.output_kinds(programs["evaluation"]), *evaluation_kinds):
+        return
+    if level < 4:
         yield "warning: until the cluster has feature level 4, the games of [evaluation] enter the training window"
+    else:
+        yield "the games of [evaluation] are stored as records, which can be viewed but are never trained on"

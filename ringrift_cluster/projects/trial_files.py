@@ -97,8 +97,6 @@ def output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
                 f"warning: the output {_names(games)} of [{name}] has the kind `games`, so it enters the training "
                 "window like self-play games; choose another kind for data that only the next stage reads"
             )
-    if paths_of(outputs.get("evaluation", ()), "games"):
-        yield "the games of [evaluation] are stored as records, which can be viewed but are never trained on"
     if any(stage.program.state for stage in chain) and not paths_of(outputs["training"], TRAINING_STATE):
         yield "warning: [training] left no file in {state}, so every training job starts without state"
 

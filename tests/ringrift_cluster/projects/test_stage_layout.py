@@ -170,5 +170,15 @@ def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, 
     programs = dict.fromkeys(("initial", "selfplay", "shuffle"), Template(("program",)))
     programs["training"] = Template(("train", data))
     programs["evaluation"] = Template(("match",), outputs=(OutputRule("*", kind),))
-    warnings = "".join(stage_layout.warnings_below_level_4(programs))
+    warnings = "".join(stage_layout.feature_level_notes(programs, 3, ()))
     assert [name for name in programs if f"[{name}]" in warnings] == stages
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Path, level: int) -> None:
+    project = load(tmp_path, FILE)
+    programs = {stage.name: stage.program for stage in project.stages}
+    outputs = {name: [StageFile("/games.pgn", "games")] if name == "evaluation" else [] for name in programs}
+    notes = [*output_warnings(project, outputs), *stage_layout.feature_level_notes(programs, level, ["games"])]
+    (note,) = [note for note in notes if "[evaluation]" in note]
+    assert note.startswith("warning") == (level < 4)

@@ -219,8 +219,10 @@ class _AdoptionRun:
             self.found = replace(self.found, stages=fitted_project.stages)
             self.configs[key] = manifest.build_game_config(fitted_project, key)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
-        if self._level < 4:
-            notes += stage_layout.warnings_below_level_4({stage.name: stage.program for stage in self.found.stages})
+        programs = {stage.name: stage.program for stage in self.found.stages}
+        evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")
+        evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
+        notes += stage_layout.feature_level_notes(programs, self._level, evaluation_kinds)
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write(
