@@ -1,0 +1,139 @@
+"""The trial runs of `workload adopt`, and the upload of the initial models that they produce."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from executors.storage import directory_archive
+from executors.storage.durable_files import sha256_of
+from executors.storage.packed_tree import TreeArchiveError
+from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
+from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.projects import (
+    manifest,
+    passed_trials,
+    stage_trials,
+)
+from ringrift_cluster.projects.capabilities import CapabilityTrials, ProjectCapabilities
+from ringrift_cluster.projects.manifest import BadProject, Project
+from ringrift_cluster.projects.stage_trials import StageResult
+from ringrift_cluster.protocol.models import ModelFilter
+from statemachine.settings.game_configs import GameConfig
+
+
+class TrialGroup(msgspec.Struct, frozen=True):
+    """The game configs that have the same number of players, and the trial results for the first of them."""
+
+    keys: list[str]
+    place: Path
+    stages: list[StageResult]
+    #: Capabilities of the programs. Detected only for projects that have a ringrift.toml.
+    abilities: ProjectCapabilities | None = None
+
+
+def run_trials(
+    project: Project,
+    checkout: Path,
+    configs: dict[str, GameConfig],
+    python: str,
+    call: CliContext,
+    client: Client,
+    *,
+    run: bool,
+) -> Iterator[TrialGroup]:
+    """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
+    config_by_digest: dict[str, str] = {}
+    player_counts = sorted({game_config.players for game_config in configs.values()})
+    for players in player_counts:
+        keys = [key for key, game_config in configs.items() if game_config.players == players]
+        trial_dir = Path(tempfile.mkdtemp(prefix=passed_trials.PREFIX))
+        # A RingRift checkout is too large to compare, and its stages are known to work.
+        has_manifest = (project.checkout / manifest.FILE).is_file()
+        passed = passed_trials.PassedTrials(project, checkout, keys[0], trial_dir) if run and has_manifest else None
+        with catch_termination_signals() as interrupted, trial_observer(quiet=call.as_json) as observer:
+            if len(player_counts) > 1:
+                observer.tries(keys[0], f"{players} players")
+            stages = []
+            for stage in stage_trials.try_stages(
+                project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer, passed=passed
+            ):
+                stages.append(stage)
+                if stage.stage == "initial" and stage.file and _uses_trial_model(client, project, keys[0]):
+                    _refuse_known_weights(client, keys[0], _model_file(stage), config_by_digest)
+            capabilities = None
+            if passed and not any(stage.problem for stage in stages):
+                passed.forget()
+            if passed and not any(stage.problem for stage in stages) and not project.evaluation_only:
+                capability_trials = CapabilityTrials(
+                    project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
+                )
+                capabilities = capability_trials.find(configs[keys[0]].gate.baselines)
+                stages += capabilities.failed
+        yield TrialGroup(keys, trial_dir, stages, capabilities)
+        if any(stage.problem for stage in stages):
+            return
+
+
+def upload_initial_models(client: Client, project: Project, trials: list[TrialGroup]) -> dict[str, str]:
+    """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
+    model_files = {
+        trial_group.keys[0]: stage
+        for trial_group in trials
+        for stage in trial_group.stages
+        if stage.stage == "initial" and stage.file
+    }
+    return {
+        key: client.upload(_model_file(stage), kind="model", config=key)
+        for key, stage in model_files.items()
+        if _uses_trial_model(client, project, key)
+    }
+
+
+def _model_file(stage: StageResult) -> Path:
+    """Return the model of a trial as a file, which for a directory is its archive."""
+    model = Path(stage.file)
+    if not model.is_dir():
+        return model
+    archive = Path(stage.folder, "packed", model.name)
+    archive.parent.mkdir(exist_ok=True)
+    try:
+        with archive.open("wb") as file:
+            directory_archive.pack(model, file)
+    except TreeArchiveError as error:
+        raise BadProject(f"cannot store the model of [{stage.stage}]: {error}") from error
+    return archive
+
+
+def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
+    """Return whether the model from a config's trial run should become its first champion.
+
+    It should not if the config has a champion, or if the trial runs a reduced version of the initial stage. Training
+    state is stored only by a job.
+    """
+    if any(stage.trial or stage.program.state for stage in project.stages if stage.name == "initial"):
+        return False
+    return not client.models(ModelFilter(config=key, status="champion", limit=1)).models
+
+
+def _refuse_known_weights(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
+    """Raise BadProject if the initial model already belongs to another game config.
+
+    `first` maps the model digests of earlier trials to their configs. The check runs before the remaining stages so
+    that it fails early.
+    """
+    digest = sha256_of(file)
+    owner = first.setdefault(digest, key)
+    with suppress(NotFound):
+        owner = client.model(digest).model.config
+    if owner != key:
+        raise BadProject(
+            f"[initial] produces the same weights for {key} as for {owner}, but a model can belong to only one config; "
+            "initialize the weights from {seed}, which differs for each config"
+        )
