@@ -34,6 +34,7 @@ from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import SummaryValues
 from executors.storage import directory_archive
 from executors.text import decoder_errors
+from executors.text.natural_order import numeric_sort_key
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.work import Work
@@ -55,7 +56,6 @@ OTHER_DIRS = ("tree", "home")
 MAX_QUOTED_CHARS = 200
 #: Suffixes of the auxiliary files that SQLite creates next to a database.
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
-_DIGITS = regex.compile(r"[0-9]+")
 
 
 class NoUsableResult(Exception):  # noqa: N818
@@ -263,9 +263,10 @@ def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[Outpu
 def _files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
     """Return the paths that match a rule in numeric order, excluding links and paths outside the job directory."""
     job_root = folder.resolve()
+    paths = islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED)
     return [
         path
-        for path in sorted(islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED), key=_numeric_order)
+        for path in sorted(paths, key=lambda path: ([*map(numeric_sort_key, path.parts)], path))
         if (is_directory_output(path) if rule.directory else path.is_file())
         and not path.is_symlink()
         and not path.name.endswith(_SQLITE_FILES)
@@ -280,11 +281,6 @@ def _rule_root(folder: Path, rule: OutputRule) -> Path:
 def is_directory_output(path: Path) -> bool:
     """Return whether a path is a directory with files, or such a directory that an SSH host has packed."""
     return directory_archive.is_archive(path) if path.is_file() else directory_archive.has_files(path)
-
-
-def _numeric_order(path: Path) -> tuple[list[str], Path]:
-    """Return a sort key under which epoch_9 precedes epoch_10."""
-    return [_DIGITS.sub(lambda number: number[0].zfill(MAX_NAME_CHARS), part) for part in path.parts], path
 
 
 def _published_path(folder: Path, path: Path) -> Path:

@@ -17,7 +17,7 @@ from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import collect_result
+from executors.results.collect import collect_result, match_files
 from executors.results.progress import WINDOW_BYTES, ProgressReader
 from executors.types import Progress
 from statemachine.commands.jobs import StopJob
@@ -25,6 +25,15 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.agents import node, program
 from tests.executors.memory import eventually
+
+
+def test_outputs_are_ordered_by_name_with_numbers_compared_by_value(tmp_path: Path) -> None:
+    names = ["Z.pt", "epoch_2.pt", "epoch_9.pt", "epoch_10.pt", "run9/a.pt", "run10/a.pt"]
+    for name in names:
+        (path := tmp_path / "out" / name).parent.mkdir(exist_ok=True)
+        path.touch()
+    ((_, files),) = match_files(tmp_path, (OutputRule("**/*.pt", "model"),))
+    assert files == [tmp_path / "out" / name for name in names]
 
 
 def test_only_complete_lines_count_and_a_torn_one_is_cut_off(tmp_path: Path) -> None:
