@@ -57,13 +57,20 @@ function boardSection({ positions, result }) {
     h("p", { class: "dim" }, "Use the arrow keys to step through the game. A dashed outline marks the move played, and shading shows the policy (move probabilities)."));
 }
 
-function gameList(config, files, selectedFile, gameNumber) {
+/** Return whether a game is the text of a record, such as PGN, instead of a sequence of positions. */
+const isRecordText = (game) => game?.positions.length === 1 && game.positions[0].grid === "text" && !game.result;
+
+const recordSection = ({ positions: [record] }) => h("section", null,
+  h("pre", { class: "lines", tabindex: 0 }, record.board.join("\n")),
+  record.text && h("p", { id: "record-note", class: "dim" }, capitalize(record.text)));
+
+function gameList(config, files, selectedFile, gameNumber, isSortable) {
   const gameCount = files.find(({ file }) => file === selectedFile)?.games ?? 0;
   const gameLink = (title, to) => h("a", { class: "button", href: gameAddress(config, selectedFile, to) }, title);
   return h("section", null,
     h("p", { class: "choices" }, gameNumber > 1 && gameLink("Previous game", gameNumber - 1), (!gameCount || gameNumber < gameCount) && gameLink("Next game", gameNumber + 1),
       h("span", { class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""} in this file`)),
-    sortedGames(selectedFile, gameCount, (otherNumber) => gameAddress(config, selectedFile, otherNumber)),
+    isSortable && sortedGames(selectedFile, gameCount, (otherNumber) => gameAddress(config, selectedFile, otherNumber)),
     h("h2", null, "Latest games"),
     h("ul", { class: "next" }, files.map((gameFile) => h("li", { key: gameFile.file },
       h("a", { href: gameAddress(config, gameFile.file, 1), "aria-current": gameFile.file === selectedFile ? "true" : null }, gameFile.model ? `${gameFile.model} played ${pluralize(gameFile.games, "game")}` : gameFile.games ? pluralize(gameFile.games, "game") : "games"),
@@ -97,15 +104,15 @@ export const games = {
   },
   draw(name, { configs, config, files, game, selectedFile, gameNumber, error }) {
     const file = files?.find((entry) => entry.file === (game?.file ?? selectedFile));
-    const title = game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(countMoves(game.positions), "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
+    const title = isRecordText(game) ? "Game record" : game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(countMoves(game.positions), "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
     return [
       h("header", { class: "view-header" }, h("h1", null, title),
         h("p", { class: "choices" }, configs.map((key) => h("a", { class: "button", href: gameAddress(key), "aria-current": key === parentGame(config ?? "", store.status.branches) ? "page" : null }, key)))),
       h("p", { class: "dim" }, join([config, file?.model && `played by ${file.model}`, file && formatTime(toLocalTime(file.created_at_ms))])),
       !files && h("p", null, config ? `No game files are stored for ${config}.` : "No games have been played yet."),
       files && h("div", { class: "two game" },
-        game ? boardSection(game) : h("p", { class: error.code === "saturated" ? "dim" : "bad" }, error.message),
-        gameList(config, files, game?.file ?? selectedFile, game?.number ?? gameNumber)),
+        isRecordText(game) ? recordSection(game) : game ? boardSection(game) : h("p", { class: error.code === "saturated" ? "dim" : "bad" }, error.message),
+        gameList(config, files, game?.file ?? selectedFile, game?.number ?? gameNumber, !isRecordText(game))),
     ];
   },
 };

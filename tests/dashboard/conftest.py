@@ -13,7 +13,7 @@ from selenium.webdriver.chrome.options import Options
 from selenium.webdriver.chrome.service import Service
 
 from tests.dashboard.page import Page
-from tests.ringrift_cluster.api.conftest import newest, orders, replica, services  # noqa: F401 - fixtures
+from tests.ringrift_cluster.api.conftest import newest, orders, replica, services, works_here  # noqa: F401 - fixtures
 
 #: In order of preference. The headless shell draws no window and is twice as fast.
 BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")

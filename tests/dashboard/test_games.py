@@ -70,7 +70,7 @@ def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> 
 
 
 def test_games_can_be_sorted_by_length_and_by_comeback(page: Page, url: str) -> None:
-    page.open(f"{url}/{FILE}/1")
+    page.open(f"{url}/{FILE}/2")
     page.click("#order button:nth-child(2)")  # longest first
     page.until(lambda: page.count("#order li") == 3, "all games to be read")
     assert [numbers(text) for text in page.texts("#order li .dim")] == [[2], [1], [0]]

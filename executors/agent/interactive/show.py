@@ -1,7 +1,7 @@
 """`GameViewCache`: runs programs on this node that extract games from stored files, so that users can view them.
 
 The program is either built in or provided by the project. It receives only the file and the game number. Without
-a program of the project, a game in a text format is shown as text.
+a program of the project, or if that program cannot read a records file, a game in a text format is shown as text.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from threading import Event
 from types import MappingProxyType
+
+from msgspec.structs import replace
 
 from executors.agent.context import AgentContext
 from executors.agent.interactive.single_flight import SingleFlightCache
@@ -26,12 +28,15 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import positions, record_text
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
 from statemachine.replica import ReplicaError
+from statemachine.schema.artifacts import RECORDS
 from statemachine.settings.templates import Template
 
 #: Maximum numbers of concurrent programs, pending requests and cached games.
 MAX_PROGRAMS, MAX_PENDING_REQUESTS, MAX_CACHED_RESULTS = 2, 16, 16
 #: Timeout and grace period for one run of the program.
 PROGRAM_TIMEOUT_S, GRACE_S = 120.0, 2.0
+#: Maximum length of the part of a program's error that accompanies the text of a record.
+MAX_ERROR_CHARS = 300
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.show", "{games}", "{number}"))
 
 
@@ -87,8 +92,27 @@ class GameViewCache:
             return await asyncio.to_thread(
                 run, work_dir, program, path, stage_program.config, number, stage_program.params, self._closed.is_set
             )
+        except GameDisplayError as error:
+            # A project's program is often written for self-play games, whose format differs from that of evaluations.
+            is_records = stage_program.kind == RECORDS
+            if is_records and (text := await asyncio.to_thread(_text_with_error, path, number, str(error))):
+                return (text,)
+            raise
         finally:
             self._work_dirs.put_nowait(work_dir)
+
+
+def _text_with_error(file: Path, number: int, error: str) -> Position | None:
+    """Return the text of a game with the last line of the show program's error, or None if there is no text."""
+    try:
+        record = record_text.read_game(file, number)
+    except (NoPositions, OSError):
+        return None
+    if record is None:
+        return None
+    last_line = error.strip().rpartition("\n")[2]
+    note = f"shown as text because the show program failed: {last_line[:MAX_ERROR_CHARS]}"
+    return replace(record, text="; ".join(filter(None, (record.text, note))))
 
 
 def run(

@@ -46,6 +46,8 @@ class StageProgram(Struct, frozen=True):
     #: The code version of the program's project, and the archive of that version.
     version: ProjectVersion | None = None
     packed: ResolvedInput | None = None
+    #: The artifact kind of the file. Set only if the config defines the stage.
+    kind: str = ""
 
 
 def find_stage_program(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
@@ -62,7 +64,8 @@ def find_stage_program(state: State, stage: StageName, kind: str, digest: str, b
         state, program, project_versions.version_for_new_job(state, program, config_name)
     )
     packed = queries.resolve_input(state, "project", version.digest) if version is not None else None
-    return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed)
+    stored_kind = state.artifacts[digest].kind if digest in state.artifacts else ""
+    return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed, stored_kind)
 
 
 def _config_for_file(state: State, digest: str) -> str:

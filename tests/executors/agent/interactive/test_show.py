@@ -28,7 +28,7 @@ GAME = (Position(board=(".",)),)
 @pytest.fixture
 def games(tmp_path: Path) -> GameViewCache:
     async def read(query: Callable[..., Any]) -> Any:
-        return SimpleNamespace(program=BUILT_IN, config="hex8_2p", params={}, packed=None)
+        return SimpleNamespace(program=BUILT_IN, config="hex8_2p", params={}, packed=None, kind="games")
 
     async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
         return call(*args)
