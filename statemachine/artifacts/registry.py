@@ -23,7 +23,7 @@ from statemachine.errors import Code, Refused
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
 from statemachine.query_results import File, Manifest, Share
-from statemachine.schema.artifacts import RECORDS, STORE, TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import HEURISTIC, RECORDS, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import Work
@@ -36,6 +36,13 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     """Register an output of a completed job, with the job's node as its holder."""
     model, kind = chains.training_item(txn.state, work).spec.model, _artifact_kind(txn, output, work)
     existing = txn.artifacts.get(output.digest)
+    is_candidate = kind == "model" and (not work.reproduces or work.reproduces.candidate)
+    if existing is not None and is_candidate and _is_intermediate_output(txn, existing):
+        # A stage has passed on its input unchanged. The file must now be replicated and retained like a model.
+        txn.artifacts.delete(output.digest)
+        existing = replace(existing, job=job.job, fence=job.fence, name=output.path, parent=model)
+        existing = replace(existing, kind=kind, config=work.spec.config, seq=txn.next_seq())
+        txn.artifacts.put(output.digest, existing)
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
     else:
@@ -60,8 +67,14 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
                 version=version or UNSET,
             ),
         )
-    if kind == "model" and (not work.reproduces or work.reproduces.candidate):
+    if is_candidate:
         _register_model(txn, output.digest, work, job)
+
+
+def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:
+    """Return whether a file is a job's output of a kind that has no meaning to the cluster, such as `weights`."""
+    has_own_rules = file.kind in ("model", "games", HEURISTIC, TRAINING_STATE, checkpoints.KIND)
+    return txn.cluster.feature_level >= chains.LEVEL and bool(file.job) and not has_own_rules
 
 
 def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:

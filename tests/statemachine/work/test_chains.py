@@ -115,6 +115,22 @@ def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training()
     assert record.window.games == 10
 
 
+def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model() -> None:
+    cluster = trained_with_export()
+    cluster.do(completed("export", counts={}, outputs=(model_file("raw"),)))
+    for state in (cluster.state, cluster.restored().state):
+        assert [digest for _, digest in state.index.artifacts["model", CONFIG]] == [*state.models] == [digest_of("raw")]
+        assert ("weights", CONFIG) not in state.index.held["a"]
+
+
+@pytest.mark.parametrize(("level", "kind"), [(3, "weights"), (4, "games"), (4, TRAINING_STATE)])
+def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int, kind: str) -> None:
+    cluster = new_cluster(level)
+    cluster.do(*ran(item("first", "other"), outputs=(output("same", kind),)))
+    cluster.do(*ran(item("train", "training"), outputs=(output("same", "model"),)))
+    assert cluster.state.artifacts[digest_of("same")].kind == kind
+
+
 def test_the_links_and_the_state_mean_nothing_below_level_4() -> None:
     state = trained_with_export(3).state
     assert not state.models[digest_of("raw")].state
