@@ -21,7 +21,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
-from tests.support import histories
+from tests.support import histories, pipelines
 from tests.support.histories import digests, history, load, replay
 from tests.support.shapes import recorded, shapes
 
@@ -40,6 +40,7 @@ GOALS = frozenset(
         *(f"model {status}" for status in ModelStatus),
         "gauntlet running",
         "gauntlet accepted",
+        *pipelines.GOALS,
     }
 )
 
@@ -69,6 +70,8 @@ def checked_run(log: histories.Log) -> Run:
         if index % 40 == 0:
             check_rows(state)
             check_indexes(state)
+            pipelines.check_pipelines(state)
+            reached |= pipelines.reached_goals(state)
     assert machine.internal_errors == 0, machine.last_internal_error
     return Run(log, digests(machine), reached)
 

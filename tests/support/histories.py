@@ -98,6 +98,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.state import State
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Output, Scope, Take, VoterInfo
 from tests.support.gangs import gang_commands
+from tests.support.pipelines import pipeline_commands
 from tests.support.shapes import GOLDEN, write_shapes
 from tests.support.state_machine import digest_of, item, node, pairs, participant, setting, template
 
@@ -150,7 +151,7 @@ def history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Lo
             if level > 3:
                 commands += [c for maker in _LEVEL_4_MAKERS for c in maker(machine.state, door)]
         if index > 2 and level > 3:
-            commands = [*commands, *_gauntlet_games(machine.state)]
+            commands = [*commands, *_gauntlet_games(machine.state), *pipeline_commands(machine.state, door)]
         entry = encode_entry(term, elapsed, [encode_command(c) for c in commands])
         machine.apply(index, term, entry)
         log.append((index, term, entry))
