@@ -16,7 +16,8 @@ from tests.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, orders, replica, services  # noqa: F401
 from tests.support.served import served
 
-VIEWS = ("strength", "branches", "games", "machines", "queue", f"config/{CONFIG}", f"model/{CHAMPION}", "node/gpu-1")
+VIEWS = ("strength", "branches", "tests", "games", "nodes", "queue", "jobs")
+VIEWS += (f"config/{CONFIG}", f"model/{CHAMPION}", "node/gpu-1")
 DIALOGS = ("pause", "token", "drain/gpu-1", f"keep/{DIGEST}", f"promote/{DIGEST}", f"test/{DIGEST}", f"cup/{CONFIG}")
 CONCLUSIONS = """
 const [done] = arguments
@@ -28,8 +29,10 @@ Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBa
   const branch = (verdict) => ({ readings: [{ about: 'settings', verdict }] })
   const branches = [[], [branch('worse'), branch('worse')], [branch('worse'), branch('undecided')]]
   const outage = (reachable, error) => {
-    const status = { node_id: 'v1', voters: ['v1', 'v2', 'v3'], voters_heard: reachable, contact_age_ms: 0 }
-    Object.assign(store, { status, error, voters: null, peers: null, lastResponseMs: Date.now() })
+    const status = { node_id: 'v1', voters: ['v1', 'v2', 'v3'], contact_age_ms: 0, uptime_seconds: 60 }
+    const voters = status.voters.map((name) => ({ node_id: name, healthy: reachable.includes(name) }))
+    const quorum = { voters, leader_id: null, tolerated_failures: reachable.length - 2 }
+    Object.assign(store, { status, error, quorum, nodes: null, lastResponseMs: Date.now() })
     const parts = outageBanner().flat().filter(Boolean)
     return parts.flatMap((part) => (part.localName === 'ol' ? [...part.children] : part)).map((e) => e.textContent)
   }

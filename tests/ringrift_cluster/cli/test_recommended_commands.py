@@ -34,6 +34,7 @@ NOT_RUN |= {
     "--out",
     "--watch",
 }
+USE_SSH = {"start", "stop", "uninstall", "add-voter", "replace-voter", "renew-certs"}
 
 
 def strings_in(node: ast.AST) -> Iterator[str]:
@@ -74,14 +75,17 @@ def test_the_extraction_finds_commands() -> None:
 
 
 @pytest.mark.parametrize("words", sorted(COMMANDS), ids=" ".join)
-def test_a_recommended_command_is_valid(words: tuple[str, ...], url: str) -> None:
+def test_a_recommended_command_is_valid(
+    words: tuple[str, ...], url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)  # Commands such as `init` write files.
     command: click.Command = app
     arguments = list(words)
     while isinstance(command, click.Group) and arguments and arguments[0][0] != "-" and arguments[0] != VALUE:
         command = command.commands[arguments.pop(0)]
     flags = {flag for param in command.params for flag in (*param.opts, *param.secondary_opts)} | {"--help"}
     assert {word.partition("=")[0] for word in arguments if re.match("--?[a-z]", word)} <= flags
-    if NOT_RUN.intersection(words):
+    if NOT_RUN.intersection(words) or (words[0] == "fleet" and USE_SSH.intersection(words)):
         return
     result = runner.invoke(app, words, env={"RINGRIFT_API": url})
     assert result.exception is None or isinstance(result.exception, SystemExit)

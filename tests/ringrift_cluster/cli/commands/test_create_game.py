@@ -35,9 +35,11 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         def settings() -> dict[str, object]:
             return {row.name: decode_setting(row.name, bytes(row.value).decode()) for row in client.settings().settings}
 
-        before = settings()
+        at_level_3 = settings()
         create("hex3", *HEX, code=EXIT_REFUSED)
+        assert settings() == at_level_3
         voter.run(RaiseFeatureLevel(4))
+        before = settings()
         assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
         for name in ("hex.3", "hex 3", "h" * 33):
             create(name, *HEX, code=EXIT_USAGE)
