@@ -18,10 +18,11 @@ from torch import Tensor
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from executors.workloads import devices, distributed, games
-from executors.workloads.contract import (
+from executors.workloads.contract import (  # noqa: F401 - 0.3.0 exported Job
     EXIT_OK,
     EXIT_STOPPED,
     Arguments,
+    Job,
     StopSignal,
     WorkloadError,
     real,
