@@ -19,6 +19,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor, nn
 
+from executors.workloads import devices
 from executors.workloads.contract import EXIT_FAILED, EXIT_OK, EXIT_STOPPED, Job, WorkloadError
 
 #: How long a process waits for the others before it fails. This detects a frozen process on a healthy node.
@@ -97,10 +98,10 @@ class ProcessGroup(SingleProcess):
     """One of the processes that torchrun started."""
 
     def __init__(self, requested_device: str) -> None:
-        self._device = torch.device("cpu")
         if requested_device != "cpu" and torch.cuda.is_available():
-            self._device = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
-            torch.cuda.set_device(self._device)
+            torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
+        # An unusable GPU must fail here. Joining with Gloo while the others use NCCL would block until the timeout.
+        self._device = torch.device(devices.select(requested_device).kind)
         dist.init_process_group("nccl" if self._device.type == "cuda" else "gloo", timeout=COLLECTIVE_TIMEOUT)
         self._rank, self._size = dist.get_rank(), dist.get_world_size()
         self.is_primary = self._rank == 0

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.workloads import distributed, selfplay, training
+from executors.workloads import devices, distributed, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal
 from tests.executors.workloads import programs
 from tests.support.cluster import free_ports
@@ -21,6 +21,15 @@ def test_an_ordinary_job_trains_alone_whatever_variables_it_inherits(
     monkeypatch.setenv("WORLD_SIZE", "8")
     assert distributed.launch("executors.workloads.training", []) is None
     assert type(distributed.join("cpu")) is distributed.SingleProcess
+
+
+def test_a_process_with_an_unusable_gpu_fails_before_it_waits_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"TORCHELASTIC_RUN_ID": "run", "WORLD_SIZE": "2", "CUDA_VISIBLE_DEVICES": "0"}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr("torch.cuda.is_available", lambda: False)
+    monkeypatch.setattr("torch.distributed.init_process_group", lambda *_, **__: pytest.fail("joined the group"))
+    with pytest.raises(devices.UnusableGpuError):
+        distributed.join("auto")
 
 
 @pytest.mark.long("gang")
