@@ -163,10 +163,11 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("model", type=Path)
     args = parser.parse_args(arguments)
     try:
-        game = games.load(args.config, modelfile.read(args.model, args.config).spec.openspiel)
-        network = players.network(args.model, game, argparse.Namespace(device="cpu", threads=1))
+        spec = modelfile.read(args.model, args.config).spec
     except WorkloadError as error:
         raise WorkloadError(f"{OTHERS}: {error}") from error
+    game = games.load(args.config, spec.openspiel)
+    network = players.network(args.model, game, argparse.Namespace(device="cpu", threads=1))
     opponent = ModelPlayer(game, network) if isinstance(game, DropK) else OpenSpielPlayer(game, network)
     for line in sys.stdin:
         try:
