@@ -8,13 +8,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from difflib import get_close_matches
-from math import prod
+from math import isqrt, prod
 from typing import Any
 
 #: A game that reaches this number of plies is a draw. OpenSpiel allows 17,695 plies in chess.
 MAX_PLIES = 1_000
 MAX_PLAYERS = 8
 SAMPLE_GAMES = 20
+#: The workloads store observations as float16, and add up to this many planes besides one for each seat.
+MAX_ADDED_PLANES = 3
+#: Training holds an int32 action and a float32 probability for each legal action, padded to the widest position.
+CHOICE_BYTES = 8
 
 
 class UnsupportedGameError(Exception):
@@ -30,8 +34,8 @@ class GameFacts:
     title: str
     players: int
     actions: int
-    #: Number of values in an observation tensor.
-    observation_size: int
+    #: Estimated memory of one position in a training window.
+    position_bytes: int
     #: Mean number of plies in random games.
     plies: int
 
@@ -65,27 +69,40 @@ def load(rules: str) -> Any:
 def inspect(rules: str) -> GameFacts:
     """Load a game and measure it by playing random games. Raises UnsupportedGameError."""
     game = load("".join(rules.split()) if "fen=" not in rules else rules)
-    generator, plies = random.Random(0), 0
+    generator, plies, most_choices = random.Random(0), 0, 0
     try:
         with _discarded_stderr():
             for _ in range(SAMPLE_GAMES):
                 state = game.new_initial_state()
                 while state.move_number() < MAX_PLIES and (actions := state.legal_actions()):
                     state.observation_tensor(state.current_player())
+                    most_choices = max(most_choices, len(actions))
                     state.apply_action(generator.choice(actions))
                 plies += state.move_number()
     except RuntimeError as error:
         raise UnsupportedGameError(f"OpenSpiel failed in a random game of {rules}: {error}") from None
     if not plies:
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is over before the first move; check its parameters.")
+    planes, height, width = board_shape(game)
     return GameFacts(
         str(game),
         game.get_type().long_name,
         game.num_players(),
         game.num_distinct_actions(),
-        prod(game.observation_tensor_shape()),
+        2 * (planes + MAX_ADDED_PLANES + game.num_players()) * height * width + CHOICE_BYTES * most_choices,
         round(plies / SAMPLE_GAMES),
     )
+
+
+def board_shape(game: Any) -> tuple[int, int, int]:
+    """Interpret the shape of a game's observation tensor as (planes, height, width)."""
+    shape = game.observation_tensor_shape()
+    if len(shape) == 3:
+        return shape[0], shape[1], shape[2]
+    side = isqrt(shape[-1])
+    if len(shape) == 2 and side * side == shape[1]:
+        return shape[0], side, side
+    return prod(shape), 1, 1
 
 
 def supported_names() -> list[str]:

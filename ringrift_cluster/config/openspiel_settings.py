@@ -13,7 +13,7 @@ from statemachine.types import Needs
 #: The stage parameter that holds OpenSpiel's game string, and the prefix of the templates' names.
 OPENSPIEL = "openspiel"
 GIB = 1 << 30
-#: Size of the observations in a training window on GPUs. Loading a window takes about three times as much memory.
+#: Size of the positions in a training window on GPUs. Loading a window takes about three times as much memory.
 WINDOW_BYTES = 3 * GIB
 #: Number of times that training samples each new position.
 SAMPLES_PER_POSITION = 4
@@ -85,7 +85,7 @@ def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
     )
     if not gpu:
         return sizes
-    window_positions = min(2_000_000, WINDOW_BYTES // (2 * facts.observation_size))
+    window_positions = min(2_000_000, WINDOW_BYTES // facts.position_bytes)
     return replace(
         sizes,
         channels=96,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -64,7 +63,7 @@ class OpenSpielGame:
         self.actions: int = self._game.num_distinct_actions()
         self.longest: int = min(self._game.max_game_length(), openspiel_rules.MAX_PLIES)
         self._observer = make_observation(self._game)
-        self.tensor_planes, self.height, self.width = _board_shape(self._game.observation_tensor_shape())
+        self.tensor_planes, self.height, self.width = openspiel_rules.board_shape(self._game)
         self.cells = self.height * self.width
         per_cell, other_actions = divmod(self.actions, self.cells)
         self.actions_per_cell = per_cell if self.cells > 1 and other_actions <= 2 else 0
@@ -151,13 +150,3 @@ def _outcome(returns: Sequence[float]) -> Array:
     is_best = np.array(returns) == max(returns)
     shares: Array = is_best / is_best.sum()
     return shares
-
-
-def _board_shape(shape: Sequence[int]) -> tuple[int, int, int]:
-    """Interpret the shape of an observation tensor as (planes, height, width)."""
-    if len(shape) == 3:
-        return shape[0], shape[1], shape[2]
-    side = math.isqrt(shape[-1])
-    if len(shape) == 2 and side * side == shape[1]:
-        return shape[0], side, side
-    return math.prod(shape), 1, 1

@@ -134,6 +134,16 @@ def test_a_missing_package_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> N
     assert mentions(str(error.value), "openspiel")
 
 
+def test_a_player_without_the_package_does_not_blame_the_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    game = load("nim")
+    network = net.untrained(game, modelfile.NetSpec.of(game, 1, 0), 0)
+    (tmp_path / "model.pt").write_bytes(net.encode(network, 0, graph=False))
+    monkeypatch.setitem(sys.modules, "pyspiel", None)
+    with pytest.raises(WorkloadError) as error:
+        play.main(["game", str(tmp_path / "model.pt")])
+    assert play.OTHERS not in str(error.value)
+
+
 @pytest.mark.parametrize(
     ("rules", "count"),
     [
@@ -154,6 +164,14 @@ def test_augmented_positions_keep_their_legal_actions(rules: str, count: int) ->
         cells = (actions[actions != shards.NO_ACTION] // game.actions_per_cell).long()
         plane = game.tensor_planes if game.actions_per_cell == 1 else int(planes[-1, 0])
         assert planes[plane, cells].all()
+
+
+@pytest.mark.parametrize("rules", ["go(board_size=5)", "breakthrough(rows=5,columns=4)", "nim"])
+def test_the_memory_estimate_that_sizes_the_training_window_is_close(rules: str) -> None:
+    game = load(rules)
+    window = Window(game, random_games(game, 6), 0, torch.device("cpu"))
+    position_bytes = sum(tensor.nbytes for tensor in window.training) / len(window)
+    assert openspiel_rules.inspect(rules).position_bytes == pytest.approx(position_bytes, rel=0.25)
 
 
 def test_score_targets_follow_a_player_who_moves_twice() -> None:
