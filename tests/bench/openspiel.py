@@ -1,12 +1,14 @@
 """Measures how well a cluster learns OpenSpiel games after `games create`, with no other setting changed.
 
-    python -m tests.bench.openspiel [GAME ...] [--minutes 15]
+    python -m tests.bench.openspiel [GAME ...] [--minutes 15] [--full]
 
 Each game gets a real cluster of one voter and one follower with one CPU slot. Minutes are the CPU time of both nodes
 and all their jobs, including gating and rating matches.
 
-A new champion first plays a short screening match. If it passes, it is measured on new games, and the run ends when it
-meets the targets. These matches do not count toward the minutes.
+The untrained model is measured first, as a control: it shows how much the search achieves alone. `--minutes 0` measures
+only the control. A new champion first plays a short screening match. If it passes, it is measured on new games, and the
+run ends when it meets the targets. With `--full`, training uses all the minutes, and only the last champion is
+measured. These matches do not count toward the minutes.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from executors.workloads import evaluation, games, players
 from executors.workloads.contract import StopSignal
 from executors.workloads.engines import Decision, Engine, Random
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
+from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.cli.app import app
 from tests.support.cluster import TestCluster
 
@@ -34,6 +37,8 @@ GAMES = ("tic_tac_toe", "breakthrough(rows=6,columns=6)", "hex(board_size=7)", "
 KEY = "bench"
 SIMULATIONS = 64
 POLL_S = 5
+#: The control plays this share of the games in `TARGETS`.
+CONTROL_SHARE = 0.4
 #: For each opponent: the target score, and the numbers of games in the screening and in the measurement.
 TARGETS = {"random": (0.95, 30, 200), "mcts": (0.60, 20, 100)}
 
@@ -76,15 +81,15 @@ class Result:
         count, z = self.wins + self.losses + self.draws, 1.96
         center = (self.score + z * z / (2 * count)) / (1 + z * z / count)
         radius = z * (self.score * (1 - self.score) / count + z * z / (4 * count**2)) ** 0.5 / (1 + z * z / count)
-        interval = f"{100 * (center - radius):.1f} to {100 * (center + radius):.1f}"
+        interval = f"{100 * (center - radius):z.1f} to {100 * (center + radius):.1f}"
         return f"{100 * self.score:.1f} % ({interval}; {self.wins}-{self.losses}-{self.draws})"
 
 
-def searching_player(game: OpenSpielGame, model: str) -> Engine:
+def searching_player(game: OpenSpielGame, model: Path | NetSpec) -> Engine:
     """Return the player that the evaluation workload builds for `--engine gumbel-mcts:64`."""
-    words = ["--config", KEY, "--a", model, "--b", model, "--device", "cpu", "--simulations", str(SIMULATIONS)]
+    words = ["--config", KEY, "--a", "a.pt", "--b", "b.pt", "--device", "cpu", "--simulations", str(SIMULATIONS)]
     args = evaluation.parser().parse_args(words)
-    return players.engine("gumbel-mcts", game, Path(model), np.random.default_rng(0), args, explore=False)
+    return players.engine("gumbel-mcts", game, model, np.random.default_rng(0), args, explore=False)
 
 
 def play_match(game: OpenSpielGame, player: Engine, opponent: str, count: int, seed: int) -> Result:
@@ -115,8 +120,8 @@ def losses_against_every_reply(game: OpenSpielGame, player: Engine) -> tuple[int
     return lost, total
 
 
-def measure(game: OpenSpielGame, model: str, seed: int, *, screen: bool) -> bool:
-    """Print the model's results and return whether they meet the targets."""
+def measure(game: OpenSpielGame, model: Path | NetSpec, seed: int, *, screen: bool, share: float = 1) -> bool:
+    """Print the model's results and return whether they meet the targets. `share` scales the numbers of games."""
     player = searching_player(game, model)
     if game.openspiel == "tic_tac_toe()":
         lost, total = losses_against_every_reply(game, player)
@@ -127,14 +132,24 @@ def measure(game: OpenSpielGame, model: str, seed: int, *, screen: bool) -> bool
         print(f"  screening against {opponent}: {result}", flush=True)
         if result.score < (1 + 3 * target) / 4:
             return False
-    results = {name: play_match(game, player, name, count, 2 * seed + 1) for name, (_, _, count) in TARGETS.items()}
+    results = {
+        name: play_match(game, player, name, round(share * count), 2 * seed + 1)
+        for name, (_, _, count) in TARGETS.items()
+    }
     print("  RESULT against " + ", against ".join(f"{name}: {result}" for name, result in results.items()), flush=True)
     return all(result.score >= TARGETS[name][0] for name, result in results.items())
 
 
-def learn(rules: str, cluster: TestCluster, minutes: float) -> bool:
-    """Train one game until a champion meets the targets or the time is up."""
-    node, game, model = cluster.leader(), games.load(KEY, rules), str(cluster.folder / "champion.pt")
+def measure_control(rules: str) -> None:
+    """Measure the untrained model. Its outputs are uniform whatever its size, so the smallest network stands for it."""
+    game = games.load(KEY, rules)
+    print(f"{rules}: the untrained model", flush=True)
+    measure(game, NetSpec.of(game, 1, 0, lines=False), 0, screen=False, share=CONTROL_SHARE)
+
+
+def learn(rules: str, cluster: TestCluster, minutes: float, *, full: bool) -> bool:
+    """Train one game until the time is up or, without `full`, until a champion meets the targets."""
+    node, game, model = cluster.leader(), games.load(KEY, rules), cluster.folder / "champion.pt"
 
     def run(*words: str) -> None:
         result = CliRunner().invoke(app, words, env={"RINGRIFT_API": node.url})
@@ -147,14 +162,16 @@ def learn(rules: str, cluster: TestCluster, minutes: float) -> bool:
         if champions and champions[0]["generation"] > generation:
             generation = champions[0]["generation"]
             print(f"{rules}: g{generation} is the champion after {seconds:.0f} CPU seconds", flush=True)
+            if full:
+                continue
             run("settings", "change", f"config/{KEY}", "enabled=false")
-            run("models", "get", KEY, f"g{generation}", "--out", model)
+            run("models", "get", KEY, f"g{generation}", "--out", str(model))
             if measure(game, model, generation, screen=True):
                 return True
             run("settings", "change", f"config/{KEY}", "enabled=true")
         time.sleep(POLL_S)
     run("settings", "change", f"config/{KEY}", "enabled=false")
-    run("models", "get", KEY, f"g{generation}", "--out", model)
+    run("models", "get", KEY, f"g{generation}", "--out", str(model))
     return measure(game, model, generation + 1, screen=False)
 
 
@@ -162,13 +179,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("games", nargs="*", default=GAMES, metavar="GAME")
     parser.add_argument("--minutes", type=float, default=15)
+    parser.add_argument("--full", action="store_true")
     args = parser.parse_args()
     for rules in args.games:
+        measure_control(rules)
+        if not args.minutes:
+            continue
         with tempfile.TemporaryDirectory(prefix="openspiel-") as folder:
             cluster = TestCluster(Path(folder), voters=1, followers=1, cpu_slots=1)
             try:
                 cluster.start()
-                is_met = learn(rules, cluster, args.minutes)
+                is_met = learn(rules, cluster, args.minutes, full=args.full)
             finally:
                 cluster.stop()
         print(f"{rules}: targets {'met' if is_met else 'missed'}\n", flush=True)
