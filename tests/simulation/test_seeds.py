@@ -50,6 +50,7 @@ def test_regression_seeds_pass():
     assert ran.stdout.startswith(f"{len(FAILED_SEEDS)} seeds, 0 broken")
 
 
+@LONG
 def test_same_seed_gives_the_same_run():
     first, second = (simulate("--seed", "1", "--seconds", "9", "--trace") for _ in range(2))
     assert first.stdout.splitlines()[:-1] == second.stdout.splitlines()[:-1] != []
