@@ -55,7 +55,7 @@ def backup(
     call: CliContext,
     file: Annotated[Path, Argument(help="Output file. An existing file is replaced once the backup is complete.")],
     with_files: Annotated[
-        bool, Option("--with-files", help="Include champions, kept models and the project code in use.")
+        bool, Option("--with-files", help="Include champions, kept models, training state and the project code in use.")
     ] = False,
     allow_missing: Annotated[
         bool, Option("--allow-missing", help="With --with-files, write the backup even if a file is unavailable.")

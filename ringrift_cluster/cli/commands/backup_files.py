@@ -8,6 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
+from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
@@ -63,10 +64,20 @@ def _optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
             (digest, f"previous champion of {config}") for digest in queries.champion_history(state, config)[:2]
         )
         yield heuristics.selfplay_weights_digest(state, config), f"heuristic weights of {config}"
+        yield from _training_states(state, config)
     yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_plans(state)))
     yield from ((digest, "model that an open item reads") for digest in state.index.readers if digest in state.models)
     for name, project in state.projects().items():
         yield project.before, f"previous code of {name}"
+
+
+def _training_states(state: State, config: str) -> Iterator[tuple[str, str]]:
+    """Yield digest and role of the states from which a config's next training job and its new branches start."""
+    if (continued := model_to_continue(state, config)) is not None:
+        yield continued.state or "", f"training state of {config}"
+        yield continued.digest, f"model of the training state of {config}"
+    if (champion := state.models.get(queries.champion_digest(state, config))) is not None:
+        yield champion.state or "", f"training state of the champion of {config}"
 
 
 def download_into_archive(

@@ -16,16 +16,19 @@ import pytest
 
 from executors.storage.store import BlobStore, BlobWriter
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.replication.server import ReplicationApp
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import KeepModel, PromoteModel
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import SnapshotDamaged
-from statemachine.types import Evidence
+from statemachine.types import Evidence, Output
 from tests.support.feeding import Voter
-from tests.support.state_machine import CONFIG, game_config, setting, template
+from tests.support.state_machine import CONFIG, claimable, claimed, game_config, setting, template
 
 REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "previous code")
 
@@ -84,6 +87,36 @@ def test_restore_brings_back_the_files_that_training_needs(
     assert (restored["files"], restored["missing"], restored["index"]) == (taken["files"], [], taken["index"])
     new = BlobStore(tmp_path / "new" / "artifacts")
     assert {new.path_for_digest(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
+
+
+@pytest.mark.parametrize("is_newest_removed", [False, True])
+def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
+    cli: Any, voter: Voter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
+) -> None:
+    voter.run(RaiseFeatureLevel(4), template(), game_config())
+    digests = {}
+    for run in ("champion", "old", "previous", "newest"):
+        kinds = {run: "model", f"{run} state": TRAINING_STATE}
+        digests |= {name: store.add(name.encode()) for name in kinds}
+        voter.run(claimable(run, "training"), claimed(run, "a"))
+        job = voter.machine.state.jobs[f"{run}.1"]
+        outputs = tuple(Output(kind, digests[name], len(name), kind) for name, kind in kinds.items())
+        voter.run(CompleteJob(job.job, job.fence, outputs=outputs))
+    voter.run(PromoteModel(CONFIG, digests["champion"], "", Evidence(kind="operator", note="by hand")))
+    if is_newest_removed:
+        voter.run(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
+    continued = "previous" if is_newest_removed else "newest"
+
+    cli("backup", str(file), "--with-files")
+    restore(cli, file)
+
+    new = BlobStore(tmp_path / "new" / "artifacts")
+    contents = {new.path_for_digest(digest).read_text() for digest in new.digests()}
+    assert {name for name in contents if name.endswith("state")} == {"champion state", f"{continued} state"}
+    assert continued in contents
+    model = model_to_continue(backup_archive.read(file).machine.state, CONFIG)
+    assert model is not None
+    assert (model.digest, model.state) == (digests[continued], digests[f"{continued} state"])
 
 
 @pytest.mark.usefixtures("digests")
