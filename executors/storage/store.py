@@ -146,6 +146,8 @@ class BlobStore:
         self.quota_bytes = quota_bytes
         #: The total size of all files, measured at the last directory scan and updated incrementally since then.
         self.taken_bytes = 0
+        #: The number of stored files, without partial files and orphans. It is kept up to date like `taken_bytes`.
+        self.file_count = 0
         #: A lock per digest, held by the fetch that writes the file. The agents for a node and its SSH hosts share a
         #: store.
         self.fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -196,7 +198,9 @@ class BlobStore:
         for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
             with contextlib.suppress(FileNotFoundError):
                 other_bytes += path.stat().st_size
-        self.taken_bytes = other_bytes + sum(file.size_bytes for file in self.stored())
+        files = self.stored()
+        self.file_count = len(files)
+        self.taken_bytes = other_bytes + sum(file.size_bytes for file in files)
         return self.taken_bytes
 
     def _iter_stored_paths(self) -> Iterator[Path]:
@@ -251,7 +255,9 @@ class BlobStore:
         with self._namespace_lock:
             self._deleting.discard(digest)
             self.taken_bytes += partial.stat().st_size
+            is_new = not final.exists()
             partial.replace(final)
+            self.file_count += is_new
             self.awaiting_metadata.add(digest)
         sync_directory(final.parent)
 
@@ -281,6 +287,7 @@ class BlobStore:
             size_bytes = path.stat().st_size
             path.unlink()
             self.taken_bytes -= size_bytes
+            self.file_count -= 1
         metadata_path(path).unlink(missing_ok=True)
         self.awaiting_metadata.discard(digest)
 
@@ -295,6 +302,7 @@ class BlobStore:
             if not final.exists():
                 source.chmod(0o444)
                 source.replace(final)
+                self.file_count += 1
                 self.awaiting_metadata.add(digest)
                 metadata_path(source).replace(metadata_path(final))
 
@@ -303,6 +311,7 @@ class BlobStore:
         with self._namespace_lock:
             with contextlib.suppress(FileNotFoundError):
                 self.path_for_digest(digest).replace(target)
+                self.file_count -= 1
             metadata_path(self.path_for_digest(digest)).unlink(missing_ok=True)
             self.awaiting_metadata.discard(digest)
 
@@ -317,6 +326,7 @@ class BlobStore:
         try:
             with self._namespace_lock:
                 self.path_for_digest(digest).rename(quarantine_path)
+                self.file_count -= 1
         except FileNotFoundError:
             return None
         sync_directory(self.path_for_digest(digest).parent)

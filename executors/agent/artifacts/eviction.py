@@ -84,7 +84,6 @@ class ArtifactInventory:
         self._metadata_hashes: dict[str, int] = {}
         self._fail = fail
         self._check_now = check_now
-        self.files: list[StoredFile] = []
         #: Wall-clock time of the last listing, or 0 before the first listing.
         self.listed_at_ms = 0
         self.evicted = 0
@@ -99,10 +98,9 @@ class ArtifactInventory:
         async with self._orphans_lock:
             self._orphans = await context.run_in_disk_pool(self._ownership.orphans)
         await self.restore_listed_orphans()
-        self.files = await context.run_in_disk_pool(context.blobs.stored)
+        stored = await context.run_in_disk_pool(context.blobs.digests)
         await context.run_in_disk_pool(context.blobs.used_bytes)
         self.listed_at_ms = context.clock.wall_ms()
-        stored = {file.digest for file in self.files}
         missing = sorted(digests.held - stored)
         unregistered = sorted(d for d in stored & digests.known if d not in digests.held)
         commands: list[Command] = [DropHolder(digest, context.peer) for digest in missing]
@@ -118,7 +116,6 @@ class ArtifactInventory:
             [digest for digest in unreferenced if digest in stored], context.peer
         )
         deleted = set(await context.run_in_disk_pool(context.blobs.sweep, garbage, age_s))
-        self.files = [file for file in self.files if file.digest not in deleted and file.digest not in self._orphans]
         if deleted or missing or unregistered:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
 
@@ -198,12 +195,12 @@ class ArtifactInventory:
         if projects is not None and await projects.delete_unused():
             await self.evict(wanted_bytes)
             return
-        self.files = await self._context.run_in_disk_pool(blobs.stored)
+        files = await self._context.run_in_disk_pool(blobs.stored)
         excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
         now = self._context.clock.boot_s()
         unused_since_s = self._context.clock.wall_ms() / 1000 - self._context.options.evict_min_age_s
         candidates: list[StoredFile] = []
-        for file in sorted(self.files, key=lambda file: file.used_s):
+        for file in sorted(files, key=lambda file: file.used_s):
             if excess_bytes <= 0 or len(candidates) >= BATCH:
                 break
             if file.used_s > unused_since_s or file.digest in self._context.transfers.arrived:

@@ -93,7 +93,7 @@ class StorageService:
     def status(self) -> StorageStatus:
         blobs, transfers = self._context.blobs, self._transfers
         return StorageStatus(
-            files=len(self.inventory.files),
+            files=blobs.file_count,
             used_bytes=blobs.taken_bytes,
             quota_bytes=blobs.quota_bytes,
             listed_at_ms=self.inventory.listed_at_ms,

@@ -29,6 +29,26 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
     return asyncio.run(go())[0]
 
 
+def test_the_file_count_follows_every_change_without_a_scan(tmp_path: Path) -> None:
+    BlobStore(tmp_path / "store").add(b"from an earlier process")
+    blobs, aside = BlobStore(tmp_path / "store"), tmp_path / "aside"
+    blobs.used_bytes()
+    changes: list[Callable[[], object]] = [
+        lambda: blobs.add(DATA),
+        lambda: blobs.move_out_of_store(DIGEST, aside),
+        lambda: blobs.move_into_store(aside, DIGEST),
+        lambda: blobs.quarantine(DIGEST),
+        lambda: blobs.add(DATA),
+        lambda: blobs.begin_delete(DIGEST) and blobs.finish_delete(DIGEST),
+        lambda: blobs.add(DATA),
+        lambda: blobs.sweep([DIGEST], -1.0),
+    ]
+    for change, expected in zip(changes, [2, 1] * 4, strict=True):
+        for _ in range(2):
+            change()
+            assert blobs.file_count == len(blobs.digests()) == expected
+
+
 def test_bytes_are_found_again_by_their_digest(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     assert blobs.add(DATA) == DIGEST
