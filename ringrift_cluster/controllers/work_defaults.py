@@ -38,7 +38,8 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
     if config is None and not command.template:
         return command
     stage = config.stages.get(command.work_type) if config is not None else None
-    if not command.template and stage is not None and not has_active_worker(state, command.work_type, command.config):
+    is_left_to_worker = not command.asks_for_gang and has_active_worker(state, command.work_type, command.config)
+    if not command.template and stage is not None and not is_left_to_worker:
         stage_item = _apply_stage_defaults(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
         # that is left to external workers might never run.
@@ -68,13 +69,19 @@ def missing_arguments(state: State, command: AddWork) -> str:
     return ""
 
 
-def external_worker_note(state: State, command: AddWork) -> str:
-    """Explain why a work item without a template waits for an external worker."""
+def missing_for_stage(state: State, command: AddWork) -> str:
+    """Describe what a work item without a template is missing to run its stage's template, or return ""."""
     config = state.config(command.config)
     stage = config.stages.get(command.work_type) if config is not None else None
     stage_item = _apply_stage_defaults(state, command, stage) if stage is not None else command
     missing = missing_arguments(state, stage_item) if stage_item.template else ""
-    detail = f", and is missing {missing} for its config's template {stage_item.template!r}" if missing else ""
+    return f"{missing} for its config's template {stage_item.template!r}" if missing else ""
+
+
+def external_worker_note(state: State, command: AddWork) -> str:
+    """Explain why a work item without a template waits for an external worker."""
+    missing = missing_for_stage(state, command)
+    detail = f", and is missing {missing}" if missing else ""
     hint = _template_hint(state, command)
     return f"the item has no template{detail}; it waits for an external worker to claim it{hint}"
 

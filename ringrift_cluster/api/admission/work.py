@@ -157,8 +157,13 @@ def template_error(state: State, command: AddWork) -> str:
     Return an empty string if the item is valid.
     """
     name, template = command.template, state.template(command.template)
-    if not name or command.work in state.work:
+    if command.work in state.work:
         return ""
+    if not name:
+        # Other items that cannot run their stage's template are left to external workers, which never join a gang.
+        lacking = work_defaults.missing_for_stage(state, command) if command.asks_for_gang else ""
+        advice = "add them with --input NAME=VALUE or --param NAME=VALUE"
+        return f"the item needs several nodes, but is missing {lacking}; {advice}" if lacking else ""
     if template is None:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))

@@ -68,6 +68,21 @@ def test_an_item_without_a_template_gets_that_of_its_stage_with_parameters_and_n
     assert item.needs.gpus == 1
 
 
+def test_a_gang_without_the_inputs_of_its_stage_is_told_which_are_missing(fleet):
+    _, problem = queued(fleet, "training", needs=Needs(nodes=2))
+    assert "games" in problem
+    assert queued(fleet, "training")[1] == "", "an external worker may run an item for one node"
+
+
+def test_a_gang_gets_the_template_of_its_stage_although_a_worker_claims_its_type():
+    fleet = Fleet(profile=Profile.FLEET)
+    fleet.apply(ClaimWork("claim", "worker", work_types=("training",)))
+    inputs = (Input("games-0", "a" * 64), Input("init", "b" * 64))
+    assert queued(fleet, "training", inputs=inputs)[0].template == ""
+    item, problem = queued(fleet, "training", inputs=inputs, needs=Needs(nodes=2))
+    assert (item.template, problem) == (fleet.state.config(CONFIG).training.stage.template, "")
+
+
 def test_an_item_with_the_template_of_a_stage_has_its_needs_and_its_own_come_first(fleet):
     item, _ = queued(fleet, template="selfplay", params={"engine": "gumbel-mcts"})
     assert item.needs.gpus == 1
