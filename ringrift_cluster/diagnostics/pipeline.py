@@ -1,7 +1,10 @@
-"""Explains why a pipeline stage has no queued work items."""
+"""Explains why a pipeline stage has no queued work items, or cannot make progress."""
 
 from __future__ import annotations
 
+from bisect import bisect_left
+
+from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.branches import settings_conflict
 from ringrift_cluster.controllers.training.promotion import open_gating_matches, untested_candidates
 from ringrift_cluster.controllers.training.train import unfinished_training
@@ -11,13 +14,20 @@ from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
+from statemachine.evaluation.samples import build_sample
+from statemachine.evaluation.sprt import Sprt
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import total_games
+from statemachine.types import Tally
 from statemachine.work import chains
 from statemachine.work.window import totals_with_shared_games
+
+#: The largest valid value of `gate.cap_games`.
+MAX_CAP_GAMES = 10**6
 
 
 def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
@@ -82,6 +92,29 @@ def _explain_idle_evaluation(state: State, key: str) -> str:
         "candidate models are awaiting evaluation"
         if queries.candidate_digests(state, key)
         else "waiting for a candidate"
+    )
+
+
+def gate_cap_warning(state: State, key: str, config: GameConfig) -> str:
+    """Return a warning if `gate.cap_games` games cannot accept even a candidate that wins them all, or ""."""
+    gate, group_games = config.gate, games_per_group(config)
+    is_gated = config.enabled and not config.evaluation_only and gate.promote == "test"
+    if not is_gated or state.cluster.feature_level < EXACT_LLR_LEVEL:
+        return ""
+    test = Sprt(gate.elo0, gate.elo1, gate.alpha_milli / 1000, gate.beta_milli / 1000, exact=True)
+
+    def accepts_after(groups: int) -> bool:
+        wins = Tally(1, config.players - 1, groups * group_games, 0, 0)
+        return test.llr(build_sample([wins], [0] * 2 * group_games + [groups])) >= test.bounds[1]
+
+    # A match plays whole groups, so the last group may exceed the limit.
+    if accepts_after(-(-gate.cap_games // group_games)):
+        return ""
+    needed = group_games * bisect_left(range(MAX_CAP_GAMES // group_games + 1), True, lo=1, key=accepts_after)
+    return (
+        f"gate.cap_games ({gate.cap_games}) is too small to accept a candidate, because one that wins every game needs "
+        f"at least {needed} games; set it well above that with "
+        f"`ringrift-node settings change config/{state.index.root_config(key)} gate.cap_games=N`"
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
@@ -93,3 +94,19 @@ def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     assert "Traceback" not in states(cluster)["export"]
     cluster.do(PauseCluster(True, "power"))
     assert "power" in states(cluster)["training"]
+
+
+def evaluation_state(level: int, players: int, **gate: object) -> str:
+    cluster = given(RaiseFeatureLevel(level), template(), game_config())
+    config = cluster.state.configs()[CONFIG]
+    config = replace(config, players=players, gate=replace(config.gate, floor_games=2, **gate))
+    cluster.do(setting(f"config/{CONFIG}", config))
+    return states(cluster)["evaluation"]
+
+
+@pytest.mark.parametrize(("players", "too_few", "needed"), [(2, 32, 34), (3, 108, 114), (4, 160, 168)])
+def test_a_gate_whose_limit_cannot_accept_a_candidate_is_reported(players: int, too_few: int, needed: int) -> None:
+    assert_mentions(evaluation_state(4, players, cap_games=too_few), "gate.cap_games", str(too_few), str(needed))
+    assert "cap_games" not in evaluation_state(4, players, cap_games=too_few + 1)
+    assert "cap_games" not in evaluation_state(4, players, cap_games=too_few, promote="always")
+    assert "cap_games" not in evaluation_state(3, players, cap_games=too_few)
