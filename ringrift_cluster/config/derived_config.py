@@ -27,6 +27,7 @@ from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
     ephemeral_defaults,
+    is_temporary_dir_from_restart,
     join_value_settings,
     read_join_value,
 )
@@ -163,7 +164,8 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
             settings.object_store_credentials_file,
         ),
     )
-    return resolved.model_copy(update={"is_data_dir_temporary": "data_dir" in defaults, "ca_text": ca_text})
+    is_temporary = "data_dir" in defaults or is_temporary_dir_from_restart(settings)
+    return resolved.model_copy(update={"is_data_dir_temporary": is_temporary, "ca_text": ca_text})
 
 
 def resolve_node_config(

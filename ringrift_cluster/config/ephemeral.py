@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import tempfile
 from datetime import UTC, datetime
@@ -12,6 +13,9 @@ from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.node_settings import Role, Settings
 from ringrift_cluster.security.join_value import JoinValue, decode_join_value
 from ringrift_cluster.security.secret_text import clean_secret
+
+#: The environment variable in which a node tells itself, across a restart, that it chose its data directory.
+_TEMPORARY_DIR_VARIABLE = "_RINGRIFT_TEMPORARY_DIR"
 
 
 def read_join_value(settings: Settings) -> JoinValue | None:
@@ -72,3 +76,17 @@ def ephemeral_defaults(settings: Settings) -> dict[str, Any]:
                 "No temporary directory is writable; set --data-dir (or RINGRIFT_DATA_DIR) to a writable directory."
             ) from None
     return defaults
+
+
+def keep_temporary_dir_across_restart(data_dir: Path) -> None:
+    """Make this process use the same temporary data directory after it has re-executed itself."""
+    os.environ["RINGRIFT_DATA_DIR"] = str(data_dir)
+    os.environ[_TEMPORARY_DIR_VARIABLE] = f"{os.getpid()}:{data_dir}"
+
+
+def is_temporary_dir_from_restart(settings: Settings) -> bool:
+    """Return whether this process chose the data directory before a restart.
+
+    A restart keeps the process ID. A child process that inherits the variable has another ID.
+    """
+    return settings.ephemeral and os.environ.get(_TEMPORARY_DIR_VARIABLE) == f"{os.getpid()}:{settings.data_dir}"

@@ -20,6 +20,7 @@ from executors.storage.disk_errors import diagnose_error, find_disk_cause
 from executors.storage.durable_files import write_atomically
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.config.ephemeral import keep_temporary_dir_across_restart
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
 from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.disk_wait import wait_for_disk
@@ -48,7 +49,7 @@ def serve(config: NodeConfig) -> int:
         return EXIT_SETUP
     if outcome.restart:
         if config.is_data_dir_temporary:
-            os.environ["RINGRIFT_DATA_DIR"] = str(config.data_dir)
+            keep_temporary_dir_across_restart(config.data_dir)
         return _restart()
     if config.is_data_dir_temporary and outcome.is_handed_over:
         shutil.rmtree(config.data_dir, ignore_errors=True)
