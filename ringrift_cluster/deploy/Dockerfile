@@ -3,7 +3,7 @@
 #     docker build -f deploy/Dockerfile -t ringrift-cluster .
 
 # A Debian or Ubuntu image whose python3 package is version 3.11 or newer.
-ARG BASE=docker.io/library/debian:bookworm-slim
+ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 
 RUN apt-get update \
