@@ -40,6 +40,9 @@ FIRST_OPENING, MACHINE_SPEED = "first_opening", "machine_speed"
 PLAYER_TREES = ("tree_a", "tree_b")
 #: The values of evaluation placeholders that neither the work item nor the template sets.
 FALLBACKS = {"options_a": "{}", "options_b": "{}"}
+#: The placeholders that only releases with feature level `LATER_LEVEL` fill in by themselves.
+LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED})
+LATER_LEVEL = 4
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
@@ -137,7 +140,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
         *(() if template.private else ("home", "tmp")),
         *(() if parse_config_key(work.config) else ("board", "players")),
     }
-    available = {*BUILT_IN, *LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED} - unavailable
+    available = {*BUILT_IN, *LATER} - unavailable
     available |= {*work.params, *inputs, *template.defaults}
     available |= {"state"} if template.state else set()
     if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
@@ -149,6 +152,13 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
     ]
     required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
+
+
+def later_placeholders(template: Template, provided: Collection[str], level: int) -> list[str]:
+    """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
+    if level >= LATER_LEVEL:
+        return []
+    return sorted((input_placeholders(template)[0] & LATER).difference(provided, template.defaults))
 
 
 def _template_placeholders(template: Template) -> tuple[str, ...]:

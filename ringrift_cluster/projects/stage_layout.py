@@ -115,6 +115,16 @@ def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
 
 
+def placeholder_notes(name: str, program: Template, params: Collection[str], level: int) -> Iterator[str]:
+    """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
+    if later := templates.later_placeholders(program, params, level):
+        placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
+        yield (
+            f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "
+            f"{templates.LATER_LEVEL}; upgrade all nodes first"
+        )
+
+
 def feature_level_notes(programs: Mapping[str, Template], level: int, evaluation_kinds: Iterable[str]) -> Iterator[str]:
     """Yield a note for each stage whose files are handled differently below and from feature level 4.
 

@@ -11,6 +11,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
+from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import with_upstream_inputs
@@ -167,7 +168,8 @@ def template_error(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
-    missing = templates.missing_placeholders(template, command, work_defaults.input_names(command))
+    input_names, level = work_defaults.input_names(command), state.cluster.feature_level
+    missing = templates.missing_placeholders(template, command, input_names)
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
         return f"template {name!r} requires a model, but {command.config} has none yet; {advice}"
@@ -177,6 +179,9 @@ def template_error(state: State, command: AddWork) -> str:
             f"template {name!r} requires {placeholders}, which the item does not provide; "
             f"template parameters: {parameter_names}"
         )
+    if later := templates.later_placeholders(template, {*command.params, *input_names}, level):
+        subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
+        return f"{subject} {level_required_message(templates.LATER_LEVEL, level)}"
     return work_defaults.unsupported_engine_reason(state, name, command.params)
 
 

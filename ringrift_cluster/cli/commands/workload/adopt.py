@@ -191,6 +191,8 @@ class _AdoptionRun:
         evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")
         evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
         notes += stage_layout.feature_level_notes(programs, self._level, evaluation_kinds)
+        for stage in self.found.stages:
+            notes += stage_layout.placeholder_notes(stage.name, stage.program, stage.params, self._level)
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write(

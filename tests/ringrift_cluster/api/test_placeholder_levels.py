@@ -1,0 +1,45 @@
+"""Below feature level 4, no job relies on a placeholder that the nodes of release 0.3.0 cannot fill in."""
+
+from __future__ import annotations
+
+import pytest
+
+from executors.jobs import templates
+from ringrift_cluster.api.admission.players import PlayerNameResolver
+from ringrift_cluster.api.admission.work import template_error
+from ringrift_cluster.projects.stage_layout import placeholder_notes
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from tests.support.state_machine import CONFIG, TEMPLATE, digest_of, game_config, given, item, setting
+
+SETTING = f"template/{TEMPLATE}"
+
+
+@pytest.mark.parametrize("name", sorted(templates.LATER))
+def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
+    argv = ("program", f"--value={{{name}}}")
+    program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
+    cluster = given(RaiseFeatureLevel(3), setting(SETTING, program), setting("template/other", with_default))
+    assert name in template_error(cluster.state, item("w"))
+    assert not template_error(cluster.state, item("w", params={name: "1"}))
+    assert not template_error(cluster.state, item("w", template="other"))
+    assert name in "".join(placeholder_notes("training", program, (), 3))
+    assert not [*placeholder_notes("training", program, (name,), 3), *placeholder_notes("training", program, (), 4)]
+    cluster.do(RaiseFeatureLevel(4))
+    assert not template_error(cluster.state, item("w"))
+
+
+def test_a_code_version_plays_only_at_level_4() -> None:
+    digest = digest_of("code")
+    cluster = given(
+        RaiseFeatureLevel(3),
+        setting("project/engine", ProjectVersions((ProjectVersion(digest),), digest)),
+        setting(SETTING, Template(("match", "{tree_a}", "{tree_b}"), project="engine")),
+        game_config(),
+    )
+    with pytest.raises(Problem):
+        PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"])
+    cluster.do(RaiseFeatureLevel(4))
+    assert PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"]) == [f"build:{digest[:12]}"]
