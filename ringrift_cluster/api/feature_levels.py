@@ -54,7 +54,7 @@ def required_level(command: Command) -> int:
 
 
 def describe_feature(effect: Effect) -> str:
-    if isinstance(effect, AddWork) and effect.asks_for_gang:
+    if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
         return "running a work item on several nodes"
     if isinstance(effect, AddWork2):
         first = effect.takes[0]

@@ -108,7 +108,7 @@ def unwrap_command(command: Command) -> Effect:
 def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
     effect = unwrap_command(command)
-    if isinstance(effect, AddWork) and effect.asks_for_gang:
+    if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
         return FEATURE_LEVELS[PlaceGang]
     return FEATURE_LEVELS.get(type(effect), 1)
 

@@ -6,17 +6,26 @@ import pytest
 
 from ringrift_cluster.api.feature_levels import required_level
 from ringrift_cluster.raft.proposals import _validate_commands
+from statemachine.commands import Command, Once, Signed
+from statemachine.commands.searches import StartSearch
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from statemachine.types import Needs
+from statemachine.types import Dimension, Needs
 from tests.support.gangs import gang_item
 
 
+def commands_with_needs(nodes: int) -> list[Command]:
+    item = gang_item("w", nodes=nodes)
+    search = StartSearch("s", (Dimension("x", "0", "1"),), item, "loss")
+    return [item, search, Signed("root", Once("r", 1, search))]
+
+
 def test_the_api_and_the_leader_refuse_a_gang_at_level_3() -> None:
-    assert required_level(gang_item("w")) == 4
-    assert _validate_commands([gang_item("w")], 3) is not None
-    assert _validate_commands([gang_item("w")], 4) is None
-    assert _validate_commands([gang_item("w", nodes=1)], 3) is None
+    for command in commands_with_needs(nodes=2):
+        assert required_level(command) == 4
+        assert _validate_commands([command], 3) is not None
+        assert _validate_commands([command], 4) is None
+    assert _validate_commands(commands_with_needs(nodes=1), 3) is None
 
 
 def test_a_template_needs_level_4_only_with_several_nodes() -> None:

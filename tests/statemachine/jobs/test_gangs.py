@@ -15,6 +15,7 @@ from statemachine.commands.gangs import MemberPlacement, PlaceGang, ReportMember
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob, RestartJob, SaveCheckpoint, StopJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import DrainPeer, LeavePeer, RecordHeartbeats
+from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import CancelWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
 from statemachine.jobs import hung_jobs
@@ -22,7 +23,7 @@ from statemachine.queries import node_job_assignments
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import PREEMPTED, STOPPING
 from statemachine.settings import Retention, Timing
-from statemachine.types import Beat, Evidence, Gpu, JobProgress, Needs
+from statemachine.types import Beat, Dimension, Evidence, Gpu, JobProgress, Needs
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import ADDRESS, PORT, gang_item, gang_node, latest_members, placed, ready, start_gang
 from tests.support.state_machine import (
@@ -123,6 +124,7 @@ def test_an_external_worker_cannot_claim_a_gang() -> None:
 
 def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding() -> None:
     assert required_feature_level(Once("r", 1, gang_item("w"))) == 4
+    assert required_feature_level(StartSearch("s", (Dimension("x", "0", "1"),), gang_item("w"), "loss")) == 4
     assert required_feature_level(gang_item("w", nodes=1, gpus=2)) == 1
     assert b"nodes" not in encode_command(gang_item("w", nodes=1, gpus=2))
 
