@@ -196,7 +196,9 @@ def test_a_frozen_member_stops_the_gang_at_no_cost_of_an_attempt(cluster: TestCl
         eventually(lambda: leader.get("/work/frozen")["work"]["status"] == "pending", "the lease to expire", 60.0)
     view = wait_for_completion(cluster, "frozen")
     assert is_gone(second)
-    assert (view["work"]["grants"], view["work"]["attempts"], view["work"]["failed_on"]) == (2, 1, [])
+    # The thawed node may release its first new job, because its last contact with the leader is not recent.
+    assert view["work"]["grants"] >= 2
+    assert (view["work"]["attempts"], view["work"]["failed_on"]) == (1, [])
     assert_resumed_on_both_ranks(cluster, "frozen")
     assert_weights_of_one_process(cluster, folder, view)
 
