@@ -95,10 +95,9 @@ docs/assets/mermaid.min.js: | .venv-docs/bin/zensical
 checks: $(STAMP)
 	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint state
 
-# There are more workers than cores, because many tests wait for timeouts and other processes.
 suite: $(STAMP)
 	@echo "== tests"
-	@$(BIN)/python -m pytest -n 6 --dist loadfile --no-loadscope-reorder -q --ignore=tests/statemachine
+	@$(BIN)/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder -q --ignore=tests/statemachine
 
 coverage: $(STAMP) ## measure the branch coverage of the agent and Raft tests
 	$(BIN)/coverage run --source=executors/agent,ringrift_cluster/raft -m pytest -q tests/executors tests/ringrift_cluster/raft \
