@@ -25,11 +25,14 @@ from statemachine.settings.templates import Template
 from tests.support.cluster import WORKLOAD, eventually, free_ports
 from tests.support.libraries import lend_libraries
 from tests.support.preloaded import run_cli
+from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import KINDS, Sshd, missing
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.skipif(node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason="the nodes would get real systemd units"),
+    pytest.mark.skipif(
+        node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
+    ),
 ]
 
 

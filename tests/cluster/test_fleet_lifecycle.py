@@ -26,12 +26,15 @@ from ringrift_cluster.security.certs import hosts_not_permitted, issue
 from tests.cluster.test_fleet import Operator
 from tests.support.cluster import eventually, free_ports
 from tests.support.libraries import lend_libraries
+from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.long("lifecycle"),
-    pytest.mark.skipif(node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason="the nodes would get real systemd units"),
+    pytest.mark.skipif(
+        node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
+    ),
 ]
 
 

@@ -21,6 +21,7 @@ from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ExitRecord, ShimOrder
 from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
+from tests.support.selection import UNSUPPORTED
 
 BOOT = host.boot_id()
 
@@ -195,8 +196,10 @@ def test_a_program_that_ignores_sigterm_is_killed_after_its_grace(keep: Keep) ->
 def test_a_program_keeps_its_grace_period_when_sigterm_kills_its_wrapper(
     keep: Keep, wrapper: tuple[str, ...], save_s: float, grace_s: float, saves: bool
 ) -> None:
-    if not shutil.which(wrapper[0]) or subprocess.run([*wrapper, "true"], capture_output=True, check=False).returncode:
-        pytest.skip(f"{wrapper[0]} does not work here")
+    if not shutil.which(wrapper[0]):
+        pytest.skip(f"needs {wrapper[0]}")
+    if subprocess.run([*wrapper, "true"], capture_output=True, check=False).returncode:
+        pytest.skip(f"{UNSUPPORTED}{wrapper[0]} cannot create namespaces")
     program = (
         "import signal, time; signal.pthread_sigmask(signal.SIG_BLOCK, [15]); print('up', flush=True); "
         f"signal.sigwait([15]); time.sleep({save_s}); open('saved', 'w')"
