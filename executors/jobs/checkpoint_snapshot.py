@@ -48,7 +48,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
         before = directory_fingerprint(directory)
         if before in ("", previous):
             return CheckpointSnapshot(before)
-        time.sleep(QUIET_PERIOD_S)
+        time.sleep(QUIET_PERIOD_S)  # A program does not announce that its save is complete.
         _require_complete(directory)
         _require_unchanged(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.

@@ -179,7 +179,7 @@ class Maintenance(Installation):
                 raise ServiceFailed(
                     "the node has the new certificate but does not use it; `ringrift-node status` shows the reason"
                 )
-            time.sleep(POLL_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)  # The node checks its certificate files only periodically.
         return {"running": self.service.pid() > 0}
 
     def _presents(self, certificate: bytes) -> bool:
@@ -256,7 +256,7 @@ class Maintenance(Installation):
                     f"processes of the node in {self.folder} are still running, so nothing was deleted; a job stops "
                     "when its lease expires, so try again in a few minutes"
                 )
-            time.sleep(POLL_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)  # Poll, because these processes are not our children.
 
     def _paths_outside_installation(self) -> list[Path]:
         """Return the data directory and the files of the settings that are not in the installation directory."""

@@ -206,7 +206,7 @@ class Installation:
         deadline = time.monotonic() + within_s
         status = first_status = self._probe_readiness()
         while not status["ready"] and status["pid"] == first_status["pid"] > 0 and time.monotonic() < deadline:
-            time.sleep(POLL_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)  # The node does not announce that it is ready.
             status = self._probe_readiness()
         return status
 

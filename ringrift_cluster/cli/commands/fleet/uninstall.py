@@ -178,7 +178,7 @@ def _retire(client: Client, machines: Machines, target: NamedMachine, node: str,
     while (view := _read_node(client, node)) is not None and view.peer.status is PeerStatus.ALIVE:
         if time.monotonic() > deadline:
             raise fail(f"{node} is still alive, so another process uses its ID. Nothing was deleted.", EXIT_REFUSED)
-        time.sleep(POLL_INTERVAL_S)
+        time.sleep(POLL_INTERVAL_S)  # The status changes only after missed heartbeats.
     # Another holder of its files may have failed in the meantime.
     if obstacle := data_obstacle(node, view):
         raise fail(

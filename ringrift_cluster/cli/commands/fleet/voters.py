@@ -123,7 +123,7 @@ class VoterInstaller:
                 if str(error) != last_error:
                     progress_printer(member.id)(f"not promoted yet: {error}")
                 last_error = str(error)
-                time.sleep(1.0)
+                time.sleep(1.0)  # Give the new node time to catch up before the next request.
             else:
                 self.machines.report(member.id, "is a voter", voter=True)
                 return
