@@ -1,9 +1,10 @@
-"""Programs written for release 0.3.0 can still import the built-in workloads."""
+"""Programs written for earlier releases can still import the built-in workloads."""
 
 from __future__ import annotations
 
 import json
 import sys
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,11 @@ from executors import workloads
 from statemachine.old_names import MOVED
 
 PACKAGE = workloads.__name__
-#: for each module of the release, the public names that it defined or imported from its siblings
-RELEASED: dict[str, list[str]] = json.loads((Path(__file__).parents[2] / "released/8facab5/workloads.json").read_text())
+RECORDINGS = Path(__file__).parents[2] / "released"
+#: for each module of release 0.3.0, the public names that it defined or imported from its siblings
+RELEASED: dict[str, list[str]] = json.loads((RECORDINGS / "8facab5/workloads.json").read_text())
+#: for each module of release 0.4.0, the public names that it defined
+DEFINED: dict[str, list[str]] = json.loads((RECORDINGS / "8a3e49f/workloads.json").read_text())
 #: each statement leaves the imported names in the variable `names`
 IMPORTS = {
     "import": "import {package}.{module}; names = dir({package}.{module})",
@@ -36,6 +40,12 @@ def test_every_released_name_imports_in_every_form(module: str) -> None:
         scope: dict[str, Any] = {}
         exec(statement.format(package=PACKAGE, module=module, names=", ".join(RELEASED[module])), scope)
         assert set(RELEASED[module]) <= set(scope["names"]), form
+
+
+@pytest.mark.parametrize("module", DEFINED)
+def test_every_name_that_a_released_module_defined_still_exists(module: str) -> None:
+    imported = import_module(f"{PACKAGE}.{module}")
+    assert [name for name in DEFINED[module] if not hasattr(imported, name)] == []
 
 
 def test_a_graph_is_encoded_with_the_released_arguments() -> None:
