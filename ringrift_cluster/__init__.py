@@ -2,4 +2,4 @@
 
 import statemachine as statemachine  # it finds modules by the names that they had before
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"

@@ -39,11 +39,13 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.feature_levels import as_known_at
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
+
+#: The feature level from which a cluster can store every setting that a project declares.
+ALL_SETTINGS_LEVEL = 4
 
 ProjectOption = Annotated[
     str,
@@ -125,7 +127,7 @@ class _AdoptionRun:
         self._client = client
         self._given_python = python
         self._level = settled_feature_level(client)
-        if self._level < SUPPORTED_FEATURE_LEVEL:
+        if self._level < ALL_SETTINGS_LEVEL:
             not_uploaded = ", and the project's files are not uploaded" if self._level < 3 else ""
             print_text(
                 f"ringrift-node: the cluster is at feature level {self._level}, so settings that need a higher level"
