@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from statemachine.artifacts import imported_models, orphans, removals
 from statemachine.artifacts import registry as artifact_registry
@@ -222,6 +223,10 @@ MAX_DUE = 1_000
 
 #: The jump in fencing tokens after a recovery. It exceeds the number that a cluster can issue after a backup.
 FENCE_LEAP = 1 << 32
+#: The feature level from which a recovery records the previous cluster ID, which identifies the machines it rented.
+EARLIER_IDS_LEVEL = 5
+#: Maximum number of recorded IDs. The cluster row is part of the digest of every entry, so it must stay small.
+MAX_EARLIER_IDS = 16
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -274,16 +279,19 @@ class StateMachine:
         self.term = term
         return results
 
-    def begin_new_cluster(self, cluster_id: str, voter: VoterInfo, why: str) -> None:
+    def begin_new_cluster(self, cluster_id: str, voter: VoterInfo, why: str, previous_id: str = "") -> None:
         """Convert the state into that of a new single-voter cluster at the same index, after a recovery.
 
         Fencing tokens skip ahead, so that no token of the old cluster is issued again. Active jobs remain until their
         leases expire on the cluster clock, which does not advance until there is a leader. From this point on, the
-        digest differs from that of the old cluster.
+        digest differs from that of the old cluster, whose ID is `previous_id`.
         """
         txn = self._txn
         txn.begin(self.index, self.state.cluster)
         txn.fence += FENCE_LEAP
+        if previous_id and txn.cluster.feature_level >= EARLIER_IDS_LEVEL:
+            earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
+            txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
         txn.voters.put(VOTERS_KEY, Voters(self.index, "", (voter,)))
         txn.emit("ClusterBegunAnew", cluster_id, voter=voter.node, why=why)
         txn.commit()

@@ -214,7 +214,7 @@ def _write_files(
     staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
-    machine.begin_new_cluster(cluster_id, voter, reason)
+    machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots)
     snapshots.adopt(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from typing import Annotated
 
+from msgspec import UNSET, Struct, UnsetType
+
+from statemachine.feature_levels import SinceLevel
 from statemachine.types import VoterInfo
 
 
@@ -24,6 +27,8 @@ class Cluster(Struct, frozen=True, gc=False):
     pause_reason: str = ""
     #: The number of times that operators asked all nodes to check for files to copy.
     syncs: int = 0
+    #: The IDs that the cluster had before each restore or recovery, oldest first.
+    earlier_ids: Annotated[tuple[str, ...] | UnsetType, SinceLevel(5)] = UNSET
 
 
 class Setting(Struct, frozen=True, gc=False):

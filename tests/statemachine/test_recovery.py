@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
+from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.machine import FENCE_LEAP
+from statemachine.machine import FENCE_LEAP, MAX_EARLIER_IDS
 from statemachine.types import VoterInfo
 from tests.support.state_machine import Cluster, bound, completed, game_config, given, item, node, started, template
 
@@ -68,3 +71,17 @@ def test_no_fence_is_given_out_twice():
     assert new.job("x").fence > FENCE_LEAP + held
     assert new.job("x").fence != old.job("x").fence
     new.refuses(late, Code.STALE_FENCE)
+
+
+def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():
+    cluster = given(RaiseFeatureLevel(5))
+    ids = [f"{number:024x}" for number in range(MAX_EARLIER_IDS + 2)]
+    for previous_id in ids:
+        cluster.machine.begin_new_cluster("n" * 24, FIRST, "a test", previous_id)
+    assert cluster.restored().state.cluster.earlier_ids == tuple(ids[2:])
+
+
+def test_a_recovery_below_level_5_writes_a_cluster_row_that_earlier_releases_know():
+    cluster = given(RaiseFeatureLevel(4))
+    cluster.machine.begin_new_cluster("n" * 24, FIRST, "a test", "o" * 24)
+    assert cluster.state.cluster.earlier_ids is UNSET
