@@ -474,13 +474,28 @@ class Txn:
                 due_ms = due(row, state.timing, state.retention)
                 if due_ms:
                     state.index.schedule(table.name, key, due_ms)
-        copied = state.copies.tables
-        if copied:
-            for table, key, _, row in self.undo:
-                if table.name in copied:
-                    state.copies.note(table.name, key, row)
+        if state.copies.tables:
+            self._note_writes_in_copies()
         self.undo.clear()
         self._mark = (self.cluster, self.fence, self.seq, self.event_seq, len(self.written))
+
+    def _note_writes_in_copies(self) -> None:
+        copies = self.state.copies
+        for table, key, _, row in self.undo:
+            if table.name in copies.tables:
+                copies.note(table.name, key, row)
+
+    def _repeat_rollback_in_copies(self) -> None:
+        """Apply the command's writes to the copies, and undo them there too.
+
+        A row that is deleted and restored moves to the end of its table. A snapshot must list it there as well, or a
+        replica that loads the snapshot has its rows in another order.
+        """
+        self._note_writes_in_copies()
+        copies = self.state.copies
+        for table, key, old, _ in reversed(self.undo):
+            if table.name in copies.tables:
+                copies.note(table.name, key, old)
 
     def _apply_setting(self, key: str, old: Setting | None, row: Setting | None) -> bool:
         if row is None:
@@ -496,6 +511,7 @@ class Txn:
 
     def rollback(self) -> None:
         """Undo all writes of the command."""
+        self._repeat_rollback_in_copies()
         while self.undo:
             table, key, old, _ = self.undo.pop()
             if old is None:

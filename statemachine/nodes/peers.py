@@ -32,7 +32,7 @@ from statemachine.errors import Code, Refused
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import gangs, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
-from statemachine.schema.artifacts import STORE
+from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
 from statemachine.state import Txn
 from statemachine.types import GpuDrain
@@ -41,6 +41,9 @@ from statemachine.types import GpuDrain
 MAX_GPU_DRAINS = 64
 #: How long an ephemeral node stays listed after it has left or died.
 EPHEMERAL_RETENTION_MS = 300_000
+#: From this feature level on, the removal of a node does not depend on the order of the artifact rows, which can
+#: differ between replicas that loaded a snapshot of release 0.4.0.
+SORTED_REMOVAL_LEVEL = 5
 
 
 def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
@@ -298,9 +301,18 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
 def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
-    for artifact in txn.state.artifacts.values() if node.peer in txn.state.index.held else ():
-        if node.peer in artifact.holders:
-            artifact_registry.remove_holder(txn, artifact, node.peer)
+    for artifact in _list_held_artifacts(txn, node.peer):
+        artifact_registry.remove_holder(txn, artifact, node.peer)
     txn.peers.delete(node.peer)
     prices.record_node_change(txn, node.peer)
     txn.emit("PeerRemoved", node.peer, reason=reason)
+
+
+def _list_held_artifacts(txn: Txn, peer: str) -> list[Artifact]:
+    """Return the artifacts of which a node has a copy, in the order in which its removal updates them."""
+    digests = txn.state.index.digests_by_holder.get(peer)
+    if not digests:
+        return []
+    if txn.cluster.feature_level < SORTED_REMOVAL_LEVEL:
+        return [artifact for artifact in txn.artifacts.rows.values() if peer in artifact.holders]
+    return [txn.artifacts.rows[digest] for digest in sorted(digests)]

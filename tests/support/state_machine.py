@@ -10,13 +10,11 @@
 from __future__ import annotations
 
 import hashlib
-import io
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 
-from statemachine import snapshot_format
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
@@ -36,6 +34,7 @@ from statemachine.types import Gpu, Input, MatchResult, Output, PeerFacts, Tally
 from statemachine.work import project_versions
 from statemachine.work.eligibility import item_obstacle, peer_obstacle
 from tests.support.messages import mentions
+from tests.support.snapshots import restore_from_snapshot
 
 CONFIG = "square8_2p"
 TEMPLATE = "run"
@@ -173,12 +172,8 @@ class Cluster:
 
     def restored(self) -> Cluster:
         """Return a copy of the cluster restored from a snapshot file."""
-        frozen = snapshot_format.freeze_state(self.machine)
-        file = io.BytesIO()
-        snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ("a",)), file)
-        file.seek(0)
         twin = object.__new__(Cluster)
-        twin.machine = snapshot_format.read(file)[1]
+        twin.machine = restore_from_snapshot(self.machine)
         twin.term, twin.elapsed_ms, twin.index = self.term, self.elapsed_ms, self.index
         twin.log, twin.results = [], []
         return twin
