@@ -8,7 +8,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from statemachine.accounting import usage
-from statemachine.artifacts import replication
+from statemachine.artifacts import last_copies, replication
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -30,6 +30,9 @@ from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.types import Output
 from statemachine.work import chains, checkpoints, project_versions
+
+#: From this feature level on, a copy on a node that is leaving does not allow another node to release its copy.
+REMAINING_COPIES_LEVEL = 5
 
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
@@ -183,6 +186,9 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
         return False
     state = txn.state
     other_holders = [p for p in replication.healthy_holders(state, artifact) if p.peer != cmd.peer]
+    if txn.cluster.feature_level >= REMAINING_COPIES_LEVEL:
+        remaining = last_copies.remaining_holders(state)
+        other_holders = [holder for holder in other_holders if holder.peer in remaining]
     store_copies = len(replication.object_stores_holding(artifact))
     if not other_holders and not store_copies:
         raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")

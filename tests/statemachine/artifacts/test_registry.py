@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from statemachine.commands.artifacts import (
     AddGames,
@@ -15,12 +15,13 @@ from statemachine.commands.artifacts import (
     ReleaseHolder,
     RequestSync,
 )
-from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.commands.peers import DrainPeer
+from statemachine.commands.peers import DrainPeer, JoinEphemeralPeer
 from statemachine.errors import Code, Done, Rejected
-from statemachine.settings import Retention
+from statemachine.schema.peers import PREEMPTED
+from statemachine.settings import Machine, Rented, Retention
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
@@ -273,3 +274,20 @@ def test_all_nodes_see_a_file_scan_request():
     assert [cluster.do(RequestSync("after the move")) for _ in range(2)] == [1, 2]
     assert cluster.state.cluster.syncs == 2
     assert cluster.events("SyncRequested") == ["cluster", "cluster"]
+
+
+LEAVING = {
+    "ephemeral": JoinEphemeralPeer(*astuple(node("b", feature_level=5))),
+    "preempted": node("b", feature_level=5, not_ready=f"{PREEMPTED}: in two minutes"),
+    "terminating": setting("machine/b", Machine(rented=Rented("gpu", ending="idle"))),
+}
+
+
+@pytest.mark.parametrize("leaving", LEAVING.values(), ids=LEAVING)
+def test_a_copy_on_a_leaving_node_allows_no_release_from_level_5_on(leaving):
+    cluster = given(RaiseFeatureLevel(4), node("a", feature_level=5), node("b", feature_level=5), leaving)
+    cluster.do(registered("a"), registered("b"))
+    assert cluster.restored().do(ReleaseHolder(X, "a")) is True
+    cluster.do(RaiseFeatureLevel(5))
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    assert cluster.do(ReleaseHolder(X, "b")) is True
