@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import cast
 
 from ringrift_cluster.controllers.training.state import models_by_stored_state, retained_states
 from ringrift_cluster.controllers.training.window import window_size_in_games
@@ -12,10 +13,12 @@ from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.indexes.artifacts import GamesEntry
 from statemachine.models import registry as model_registry
 from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE
 from statemachine.schema.models import ModelStatus
-from statemachine.settings.game_configs import Training
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 from statemachine.work import availability, chains, checkpoints
 from statemachine.work.project_versions import PROJECT
@@ -85,31 +88,60 @@ def _expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
     borrowed: set[str] = set()
     for key in (game, *branches):
         if (config := state.config(key)) is not None:
-            old_games[key] = _expired_game_files(state, key, config.training, borrowed)
+            limit = _retained_game_count(state, key, config.training)
+            old_games[key] = _expired_game_files(state, key, trainable_game_files(state, key), limit, borrowed)
         elif 0 < branches[key].finished_at_ms < since:
             # A finished branch keeps its games for the retention period, during which its parent may still take it
             # over.
             old_games[key] = (digest for _, digest in state.index.artifacts.get(("games", key), ()))
+    borrowed |= _games_for_rollback(state, game)
     for key, digests in old_games.items():
         yield from ((digest, "older than every training window") for digest in digests if digest not in borrowed)
         yield from _expired_models(state, key)
 
 
-def _expired_game_files(state: State, key: str, training: Training, borrowed: set[str]) -> list[str]:
-    """Return a config's own game files that are older than its last `window_multiple` training windows, oldest first.
+def _games_for_rollback(state: State, game: str) -> set[str]:
+    """Return the game files that a config would keep if its recent branch promotions were rolled back.
 
-    Files of other configs that fall within these windows are added to `borrowed`. Imported games never displace
+    A promotion can shrink the window, and the games of the branch displace the config's own games.
+    """
+    since = state.now_ms - state.retention.work_ms
+    takeovers = {key: branch.taken_over for key, branch in state.index.branches.get(game, {}).items()}
+    recent = {key: takeover for key, takeover in takeovers.items() if takeover and takeover.at_ms >= since}
+    config = state.config(game)
+    if not recent or config is None:
+        return set()
+    name = f"config/{game}"
+    earlier_texts = [takeover.settings[name][0] for takeover in recent.values() if name in takeover.settings]
+    earlier_configs = [cast(GameConfig, settings_codec.decode(name, text)) for text in earlier_texts]
+    limit = max(_retained_game_count(state, game, settings.training) for settings in (config, *earlier_configs))
+    files = [file for file in trainable_game_files(state, game) if file[2] not in recent]
+    borrowed: set[str] = set()
+    expired = _expired_game_files(state, game, files, limit, borrowed)
+    own_digests = {digest for _, digest, owner, *_ in files if owner == game}
+    return own_digests.difference(expired) | borrowed
+
+
+def _retained_game_count(state: State, key: str, training: Training) -> int:
+    """Return the number of games in `window_multiple` training windows of a config."""
+    totals = totals_with_shared_games(state, key)
+    window = window_size_in_games(training, totals.champion_game_count if totals else 0)
+    return window * state.retention.window_multiple
+
+
+def _expired_game_files(
+    state: State, key: str, files: Iterable[GamesEntry], limit: int, borrowed: set[str]
+) -> list[str]:
+    """Return a config's own files that are older than the newest `limit` games of `files`, oldest first.
+
+    Files of other configs that fall within the limit are added to `borrowed`. Imported games never displace
     self-play games, of which the user has no other copy. Files that no node can serve displace nothing, because
     training reads older files instead.
     """
-    totals = totals_with_shared_games(state, key)
-    limit = (
-        window_size_in_games(training, totals.champion_game_count if totals else 0) * state.retention.window_multiple
-    )
     old = []
     served: dict[str, bool] = {}
     newer = newer_played = 0
-    for _, digest, config, games, imported, holders in trainable_game_files(state, key):
+    for _, digest, config, games, imported, holders in files:
         if (newer if imported else newer_played) >= limit:
             if config == key:
                 old.append(digest)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, ForgetArtifact, RegisterArtifact
-from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import SaveCheckpoint
@@ -190,6 +190,21 @@ def test_an_idle_branch_holds_only_its_own_window_and_its_games_outlive_it_for_a
     assert forgotten(cluster) == digests("g0", "g1", "g2", "g3")
     cluster.after(62_000, beating=("a",))
     assert forgotten(cluster) == digests("g0", "g1", "g2", "g3", "b0")
+
+
+@pytest.mark.parametrize("changes", [{}, {"training.window_games": "1"}], ids=["displaced", "smaller window"])
+def test_a_branch_promotion_keeps_the_games_that_a_rollback_needs_for_a_while(changes: dict[str, str]) -> None:
+    cluster, branch = playing(), f"{CONFIG}.better"
+    play(cluster, "g0", "g1", "g2")
+    cluster.do(StartBranches((BranchSpec(branch, CONFIG, "better", changes),)))
+    play(cluster, "b0", "b1", config=branch)
+    cluster.do(TakeOverBranch(branch, "try"))
+    assert forgotten(cluster) == digests("g0")
+    rolled_back = cluster.restored()
+    rolled_back.do(TakeBackBranch(branch, "undo"))
+    assert set(forgotten(rolled_back)).isdisjoint(digests("g1", "g2"))
+    cluster.after(62_000, beating=("a",))
+    assert set(forgotten(cluster)) >= set(digests("g0", "g1", "g2"))
 
 
 def output(name: str, kind: str = "dataset") -> Output:
