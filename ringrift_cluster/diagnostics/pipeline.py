@@ -17,6 +17,7 @@ from statemachine.evaluation.elo import target_reached_reason
 from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
+from statemachine.models.training_states import wait_for_state
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -56,6 +57,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         if target_message := target_reached_reason(state, key):
             return target_message
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
+            if state_message := _explain_wait_for_state(state, key):
+                return f"self-play is paused until the next training job, which is {state_message}"
             if failed := bad_games.latest_failed_training(state, key):
                 hint = bad_games.removal_advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
                 return f"{failed.work} failed (games waiting for training: {new_games}): {hint}"
@@ -71,6 +74,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := unfinished_training(state, key):
         return f"completed for {chains.training_item(state, training).work}"
+    if state_message := _explain_wait_for_state(state, key):
+        return state_message
     if any(step.name == name for step in config.after_training) and (retry := _retry_message(state, key, name)):
         return retry
     if new_games < config.training.games_between:
@@ -81,6 +86,11 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
     if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
     return _retry_message(state, key, name) or "the leader will queue this stage shortly"
+
+
+def _explain_wait_for_state(state: State, key: str) -> str:
+    wait = wait_for_state(state, key)
+    return f"waiting because {wait.cause}; {wait.advice}" if wait is not None else ""
 
 
 def _explain_idle_evaluation(state: State, key: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines
+from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines, training_states
 from statemachine.evaluation.gauntlets import regression_check_for
 from statemachine.evaluation.validations import candidates_with_failed_evaluation
 from statemachine.queries import champion_digest, champion_history
@@ -40,6 +40,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     ]
     if unavailable_champions:
         alerts.append(_unavailable_champion_alarm(state, *min(unavailable_champions), len(unavailable_champions)))
+    alerts += training_states.unavailable_state_alarms(state)
     alerts += copies.replication_alarms(state)
     alerts += _unready_node_alarms(state)
     alerts += orphans.orphaned_file_alarms(state)

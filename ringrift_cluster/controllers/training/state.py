@@ -1,47 +1,29 @@
-"""Training state: the directory, such as optimizer state, that one training job leaves for the next.
-
-Each state belongs to the model of the same training job. Training continues from the newest such pair whatever the
-gate decided, so a branch forks the state of the champion from which it starts.
-"""
+"""The training states and models that retention and backups must keep, so that training can continue from them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 
-from ringrift_cluster.controllers.work_items import is_available
+from msgspec.structs import replace
+
 from statemachine import queries
-from statemachine.schema.models import Model, ModelStatus
+from statemachine.models.training_states import state_of_model, state_to_continue, stored_states
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.models import Model
 from statemachine.state import State
+from statemachine.work.availability import is_artifact_unavailable
 
-#: Number of a config's newest states that are retained, so that training can fall back if one is lost or removed.
+#: Number of a config's newest reachable states that are retained, so that training can fall back if one is lost.
 NEWEST_RETAINED = 2
-#: Number of a config's newest models that are searched for a state.
-MAX_MODELS = 128
 
 
 def model_to_continue(state: State, key: str) -> Model | None:
-    """Return the model whose state the config's next training job continues, or None if it starts without state.
-
-    A champion without state, such as an imported model, starts a new line of training. An unreachable state is waited
-    for until it counts as lost.
-    """
-    champion = state.models.get(queries.champion_digest(state, key))
-    for model in _own_models_newest_first(state, key):
-        if model.state and is_available(state, model.state):
-            return model
-        if model is champion and not model.state:
-            return None
-    return champion if champion is not None and champion.state and is_available(state, champion.state) else None
-
-
-def _own_models_newest_first(state: State, key: str) -> Iterator[Model]:
-    """Yield a config's models, except those from before a branch was restarted from another branch's champion."""
-    branch = state.branches.get(key)
-    for seq, digest in islice(reversed(state.index.models.get(key, ())), MAX_MODELS):
-        if branch is not None and seq <= branch.since:
-            return
-        yield state.models[digest]
+    """Return the model that a config's training continues, with the state that it continues as `state`, or None."""
+    continued = state_to_continue(state, key)
+    if continued is None:
+        return None
+    model = state.models.get(continued.model) or state.models.get(queries.champion_digest(state, key))
+    return replace(model, state=continued.digest) if model is not None else None
 
 
 def models_by_stored_state(state: State, key: str) -> dict[str, str]:
@@ -49,29 +31,41 @@ def models_by_stored_state(state: State, key: str) -> dict[str, str]:
 
     If a training job produced several models, that model is the last one.
     """
-    models: dict[str, str] = {}
-    for model in _own_models_newest_first(state, key):
-        if model.state and model.state in state.artifacts:
-            models.setdefault(model.state, model.digest)
-    return models
+    return {stored.digest: stored.model for stored in stored_states(state, key)}
 
 
 def retained_states(state: State) -> set[str]:
     """Return the states that training, a new branch or a reproduction may need. Configs can share identical states."""
     models = [branch.model for branch in state.branches.values() if not branch.finished_at_ms]
     retained: set[str] = set()
-    for key in state.index.models:
+    for key in {*state.index.models, *(key for kind, key in state.index.artifacts if kind == TRAINING_STATE)}:
         champion = queries.champion_digest(state, key)
-        if key in state.branches and state.branches[key].finished_at_ms:
+        if not _may_train_again(state, key):
             models.append(champion)  # The parent may still take the branch over.
             continue
-        stored_states = models_by_stored_state(state, key)
-        retained.update(islice((digest for digest in stored_states if is_available(state, digest)), NEWEST_RETAINED))
-        recent = _own_models_newest_first(state, key)
+        retained.update(_newest_states(state, key))
         # A rollback restores the previous champion, from which a branch may then start.
-        models += islice((model.digest for model in recent if model.status is ModelStatus.FORMER), 1)
+        models += [digest for digest in queries.champion_history(state, key) if digest != champion][:1]
         for digest in (champion, *queries.candidate_digests(state, key)):
             models.append(digest)
             if (derivation := state.derivations.get(digest)) is not None:
                 retained.add(derivation.state or "")
-    return retained | {state.models[digest].state or "" for digest in models if digest in state.models}
+    return retained | {state_of_model(state, state.models[digest]) for digest in models if digest in state.models}
+
+
+def _may_train_again(state: State, key: str) -> bool:
+    """Return False for a finished branch, unless it was recently taken over, because undoing that resumes it."""
+    branch = state.branches.get(key)
+    if branch is None or not branch.finished_at_ms:
+        return True
+    return branch.taken_over is not None and state.now_ms < branch.finished_at_ms + state.retention.work_ms
+
+
+def _newest_states(state: State, key: str) -> Iterator[str]:
+    """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
+    reachable_count = 0
+    for stored in stored_states(state, key):
+        yield stored.digest
+        reachable_count += not is_artifact_unavailable(state, stored.digest)
+        if reachable_count == NEWEST_RETAINED:
+            return

@@ -25,7 +25,6 @@ from msgspec import structs
 from executors.jobs import stage_inputs, templates
 from ringrift_cluster.controllers.evaluation.pairings import head_to_head_score, rated_player_name
 from ringrift_cluster.controllers.training.promotion import untested_candidates
-from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
@@ -43,6 +42,7 @@ from statemachine.artifacts.removals import training_with_preprocessing
 from statemachine.commands import FEATURE_LEVELS, Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
+from statemachine.models.training_states import state_to_continue, trains_with_state, wait_for_state
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -58,6 +58,7 @@ MAX_FILES = 1_000
 BUCKET_CAPACITY = 4
 #: Prefix of the unique name of the last stage after training, which delays the next training job.
 AFTER_TRAINING = "after-training"
+OUTDATED_STATE_REASON = "it does not start from the newest training state"
 
 
 def queue_training(state: State) -> list[Command]:
@@ -69,7 +70,11 @@ def queue_training(state: State) -> list[Command]:
             continue
         if (current_item := unfinished_training(state, key)) is not None:
             if current_item.work.startswith(f"training-{key}-"):
-                commands += _cancel_if_blocked(state, current_item) or _missing_items(state, config, current_item)
+                commands += (
+                    _cancel_if_blocked(state, current_item)
+                    or _cancel_if_outdated(state, current_item)
+                    or _missing_items(state, config, current_item)
+                )
             continue
         if totals.untrained_game_count < config.training.games_between:
             continue
@@ -94,18 +99,19 @@ def _missing_items(state: State, config: GameConfig, training: Work) -> list[Com
 
 
 def _training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
-    """Build the items of a training job and its other stages, or none if the games or parent model are unavailable."""
+    """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
     settings = config.training
     name = _next_training_name(state, f"training-{key}-g{totals.generations + 1}")
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if name is None or not (parent := _parent_model(state, key, config)):
         return []
+    if wait_for_state(state, key) is not None:
+        return []
     inputs = [Input(name="init", digest=parent)]
-    template = state.template(settings.stage.template)
-    if template is not None and template.state and (continued := model_to_continue(state, key)) is not None:
+    if trains_with_state(state, key) and (continued := state_to_continue(state, key)) is not None:
         # The state, such as an optimizer's, belongs to the weights of the same training job.
-        init = continued.digest if is_available(state, continued.digest) else parent
-        inputs = [Input(name="init", digest=init), Input(name="state", digest=continued.state or "")]
+        init = continued.model if is_available(state, continued.model) else parent
+        inputs = [Input(name="init", digest=init), Input(name="state", digest=continued.digest)]
     seen = {"games_seen": str(totals.games), "positions_seen": str(totals.positions + (totals.positions_before or 0))}
     commands: list[AddWork] = []
     for step in config.steps:
@@ -179,12 +185,13 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
 def _next_training_name(state: State, stem: str) -> str | None:
     """Return the name of the next training item, or None if it must wait.
 
-    The delay after a failure is skipped if one of the failed item's input files has been removed.
+    The delay after a failure is skipped if one of the failed item's input files has been removed, or if its state was
+    outdated.
     """
     earlier, (name,) = numbered_items(state, stem)
     if earlier and earlier[-1].status not in OPEN_WORK:
         files = (digest for item in training_with_preprocessing(state, earlier[-1]) for digest in item.reads)
-        if any(digest not in state.artifacts for digest in files):
+        if earlier[-1].reason == OUTDATED_STATE_REASON or any(digest not in state.artifacts for digest in files):
             return name
     return next_item_name(state, stem)
 
@@ -196,6 +203,31 @@ def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
     reason = next(filter(None, reasons), "")
     waiting = [item.work for item in chain if reason and item.status is WorkStatus.PENDING]
     return [CancelWork(work=name, reason=reason[:256]) for name in waiting]
+
+
+def _cancel_if_outdated(state: State, training: Work) -> list[Command]:
+    """Cancel a training item, even a running one, whose result would displace a newer state than its own input.
+
+    The newer state may come from a node that has returned or from a branch, or the item may be an old one that an
+    operator has retried.
+    """
+    if training.spec.work_type != "training" or not _has_outdated_state(state, training):
+        return []
+    unfinished = (item for item in training_with_preprocessing(state, training) if item.status in OPEN_WORK)
+    return [CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished]
+
+
+def _has_outdated_state(state: State, training: Work) -> bool:
+    key = training.spec.config
+    if not trains_with_state(state, key):
+        return False
+    continued = state_to_continue(state, key)
+    if continued is None or continued.is_forked:
+        return False
+    input_state = next((file.digest for file in training.spec.inputs if file.name == "state"), "")
+    # A running job that has the last copy of its state is ahead of the state to which the config has fallen back.
+    is_lost = input_state in state.artifacts and not state.artifacts[input_state].holders
+    return input_state != continued.digest and not is_lost
 
 
 def _parent_model(state: State, key: str, config: GameConfig) -> str:

@@ -1,0 +1,24 @@
+"""The alert about configs whose training waits for its training state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from statemachine.models.training_states import wait_for_state
+from statemachine.query_results import Alarm
+from statemachine.state import State
+
+#: Maximum number of further configs that the alert names.
+MAX_NAMED = 8
+
+
+def unavailable_state_alarms(state: State) -> Iterator[Alarm]:
+    waits = [(key, wait) for key in sorted(state.configs()) if (wait := wait_for_state(state, key)) is not None]
+    if not waits:
+        return
+    (key, wait), *others = waits
+    details = f"; {wait.advice}"
+    if others:
+        names = ", ".join(name for name, _ in others[:MAX_NAMED])
+        details += f"; {len(others)} more waiting, including {names} (see `ringrift-node pipeline`)"
+    yield Alarm.of("training_state_unavailable", len(waits), f"training of {key} is waiting: {wait.cause}", details)

@@ -1,0 +1,147 @@
+"""Training state: the directory, such as optimizer state, that one training job leaves for the next.
+
+For some engines the state is the network itself, so training continues from the newest state whatever the gate decided,
+and waits while that state is unreachable. A branch forks the state of the champion from which it starts. State machine
+transitions do not use these queries.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from statemachine.schema.artifacts import TRAINING_STATE, Artifact
+from statemachine.schema.models import Model
+from statemachine.state import State
+from statemachine.work.availability import is_artifact_unavailable
+
+#: Matches the names of the training jobs that the pipeline queues.
+_TRAINING_JOB_PATTERN = r"training-{key}-g\d+-\d+\.\d+"
+
+
+class StoredState(NamedTuple):
+    """A registered training state, which may have no copy left."""
+
+    #: The sequence number at which the state became the newest of its config.
+    seq: int
+    digest: str
+    #: The model that training continues with this state, or "" if there is none.
+    model: str
+    #: Whether the state belongs to the config from which a branch started.
+    is_forked: bool = False
+
+
+class Wait(NamedTuple):
+    """The reason why a config's training cannot start, and what an operator can do about it."""
+
+    cause: str
+    advice: str
+
+
+def state_of_model(state: State, model: Model) -> str:
+    """Return the digest of a model's state, or "". A stopped job leaves none, so its model inherits the input state."""
+    if model.state:
+        return model.state
+    derivation = state.derivations.get(model.digest)
+    return derivation.state or "" if derivation is not None else ""
+
+
+def stored_states(state: State, key: str) -> list[StoredState]:
+    """Return a config's registered states, newest first. A branch has only those since its latest restart."""
+    if all(kind != TRAINING_STATE for kind, _ in state.index.artifacts):
+        return []
+    branch = state.branches.get(key)
+    since = branch.since if branch is not None else 0
+    # A state has no model of its own while a stage after training is running, and after that stage has failed.
+    states = {row.digest: StoredState(row.seq, row.digest, row.parent) for row in _pipeline_states(state, key, since)}
+    for seq, digest in state.index.models.get(key, ()):
+        model = state.models[digest]
+        row = state.artifacts.get(state_of_model(state, model))
+        if row is None or seq <= since or _is_reproduction(state, model):
+            continue
+        # A model can be much newer than its state, because a failed stage after training can be retried at any time.
+        is_from_this_config = row.config == key and row.seq > since
+        states[row.digest] = StoredState(row.seq if is_from_this_config else seq, row.digest, digest)
+    return sorted(states.values(), reverse=True)
+
+
+def _pipeline_states(state: State, key: str, since: int) -> Iterator[Artifact]:
+    match_job = re.compile(_TRAINING_JOB_PATTERN.format(key=re.escape(key))).fullmatch
+    for seq, digest in state.index.artifacts.get((TRAINING_STATE, key), ()):
+        if seq > since and match_job(state.artifacts[digest].job):
+            yield state.artifacts[digest]
+
+
+def _is_reproduction(state: State, model: Model) -> bool:
+    """Return whether a model repeats an earlier training job, so that its state is not a newer one."""
+    work = state.work.get(model.work)
+    return work is not None and bool(work.reproduces)
+
+
+def _continuable_states(state: State, key: str) -> list[StoredState]:
+    """Return the states from which a config's training may continue, best first.
+
+    A champion without state, such as an imported model, starts a new line of training, which excludes earlier states.
+    """
+    states = stored_states(state, key)
+    champion = state.models.get(state.index.champions.get(key, ""))
+    if champion is not None and champion.config == key and not state_of_model(state, champion):
+        return [stored for stored in states if stored.seq > champion.seq]
+    return states + _forked_states(state, key)
+
+
+def _forked_states(state: State, key: str) -> list[StoredState]:
+    """Return the state of the model from which a branch started, then the states of that model's config.
+
+    The latter are needed if the model's state has expired, for example because the parent rolled back a long way.
+    """
+    branch = state.branches.get(key)
+    origin = state.models.get(branch.model) if branch is not None else None
+    if origin is None or not (digest := state_of_model(state, origin)):
+        return []
+    digests = [digest, *(stored.digest for stored in stored_states(state, origin.config))]
+    registered = (digest for digest in dict.fromkeys(digests) if digest in state.artifacts)
+    return [StoredState(0, digest, origin.digest, is_forked=True) for digest in registered]
+
+
+def state_to_continue(state: State, key: str) -> StoredState | None:
+    """Return the newest state of a config that has a copy, even on an unreachable node, or None if there is none."""
+    return next((stored for stored in _continuable_states(state, key) if state.artifacts[stored.digest].holders), None)
+
+
+def trains_with_state(state: State, key: str) -> bool:
+    """Return whether a config is enabled and its training program keeps state."""
+    config = state.config(key)
+    template = state.template(config.training.stage.template) if config is not None and config.enabled else None
+    return template is not None and template.state
+
+
+def wait_for_state(state: State, key: str) -> Wait | None:
+    """Return why a config's next training job must wait for its state, or None if the job can start."""
+    if not trains_with_state(state, key):
+        return None
+    continued = state_to_continue(state, key)
+    if continued is None:
+        return _wait_for_lost_states(state, key)
+    name = f"the newest training state ({continued.digest[:12]})"
+    for digest, subject in ((continued.digest, name), (continued.model, f"the model of {name}")):
+        if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
+            return Wait(
+                f"{subject} is stored only on {', '.join(holders)}, which cannot be reached",
+                "start a node that has the file; or, to continue without the file, run `ringrift-node retire NODE` if "
+                f"the node is gone for good, or `ringrift-node artifacts remove {continued.digest[:12]}`",
+            )
+    return None
+
+
+def _wait_for_lost_states(state: State, key: str) -> Wait | None:
+    """A lost state stays registered and a removed state does not, so only a removal starts a new line of training."""
+    lost = " ".join(stored.digest[:12] for stored in _continuable_states(state, key))
+    if not lost:
+        return None
+    return Wait(
+        "no node has a copy of any training state",
+        f"start a node that has one; or, to train from an empty state, run `ringrift-node artifacts remove {lost}` or "
+        "promote an imported model",
+    )

@@ -1,0 +1,234 @@
+"""Training never continues from less than its newest state, and retention never deletes that state."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.garbage_collection import expired_artifacts
+from ringrift_cluster.controllers.training.train import queue_training, unfinished_training
+from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
+from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
+from statemachine.alarms.current import active_alarms
+from statemachine.commands.artifacts import AddHolder, DropHolder, RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.peers import JoinPeer, LeavePeer, RemovePeer
+from statemachine.commands.work import CancelWork
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.jobs import Job
+from statemachine.schema.models import Model
+from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings import Retention
+from statemachine.types import Evidence, PeerFacts
+from tests.ringrift_cluster.controllers.training.test_stages import TEMPLATES, Pipeline
+from tests.support.state_machine import digest_of, setting
+
+STORAGE_NODE = JoinPeer("nas", 1, "boot-nas", "follower", "http://nas", PeerFacts())
+
+
+class StatefulPipeline(Pipeline):
+    """A pipeline whose training jobs can be stopped, and whose files can be moved to a node that is switched off."""
+
+    stops_training = False
+
+    def result(self, job: Job) -> CompleteJob:
+        result = super().result(job)
+        if job.work_type == "training" and self.stops_training:
+            outputs = tuple(output for output in result.outputs if output.kind != TRAINING_STATE)
+            return replace(result, outputs=outputs, stopped=True)
+        return result
+
+    def train(self, count: int, key: str = "") -> list[Model]:
+        self.run_until(lambda: len(self.trained(key)) >= count)
+        return self.trained(key)
+
+    def next_training(self, key: str = "") -> Work:
+        self.run_until(lambda: self.state.index.unique.get(f"training/{key or self.key}"))
+        return self.state.work[self.state.index.unique[f"training/{key or self.key}"]]
+
+    def next_state(self, key: str = "") -> str | None:
+        return self.inputs(self.next_training(key).work).get("state")
+
+    def lose(self, *digests: str) -> None:
+        self.apply(*(DropHolder(digest, name) for digest in digests for name in self.names))
+
+    def switch_off(self, *digests: str) -> None:
+        self.apply(STORAGE_NODE, *(AddHolder(digest, "nas") for digest in digests), LeavePeer("nas", 1))
+        self.lose(*digests)
+
+    def idle(self, duration_ms: int) -> None:
+        """Let time pass without running a controller or a job."""
+        end_ms = self.state.now_ms + duration_ms
+        while self.state.now_ms < end_ms:
+            self.beat(5_000)
+
+    def state_alert(self) -> str:
+        alarms = active_alarms(self.state)
+        return "".join(alarm.sentence for alarm in alarms if alarm.kind == "training_state_unavailable")
+
+    def assert_training_waits(self) -> None:
+        model_count = len(self.trained())
+        for _ in range(25):
+            self.turn()
+        config = self.state.configs()[self.key]
+        assert self.state.totals[self.key].untrained_game_count >= config.training.games_between
+        assert (len(self.trained()), unfinished_training(self.state, self.key)) == (model_count, None)
+        assert self.key in self.state_alert()
+
+
+def states_of(models: list[Model]) -> list[str]:
+    return [model.state or "" for model in models]
+
+
+@pytest.mark.parametrize("unreachable", ["newest state", "all states", "newest model"])
+def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str) -> None:
+    fleet = StatefulPipeline(score=0)
+    fleet.apply(setting("retention", Retention(rejected_models=0)))
+    models = fleet.train(2)
+    states = states_of(models)
+    files = {"newest state": states[1:], "all states": states, "newest model": [models[1].digest]}[unreachable]
+    fleet.switch_off(*files)
+    fleet.idle(2 * LOST_AFTER_MS)
+
+    fleet.assert_training_waits()
+    assert {*states, *(model.digest for model in models)} <= fleet.state.artifacts.keys()
+    explanation = explain_idle_stage(fleet.state, fleet.key, fleet.state.configs()[fleet.key], "training")
+    assert all("nas" in text and states[1][:12] in text for text in (fleet.state_alert(), explanation))
+
+    fleet.apply(replace(STORAGE_NODE, incarnation=2))
+    inputs = fleet.inputs(fleet.next_training().work)
+    assert (inputs["state"], inputs["init"], fleet.state_alert()) == (states[1], models[1].digest, "")
+
+
+@pytest.mark.parametrize("way_out", ["retire", "remove"])
+def test_a_queued_item_is_not_replaced_by_one_with_an_older_state_until_an_operator_acts(way_out: str) -> None:
+    fleet = StatefulPipeline(score=0)
+    older, newest = states_of(fleet.train(2))
+    training = fleet.next_training()
+    fleet.switch_off(newest)
+    fleet.idle(2 * LOST_AFTER_MS)
+    fleet.apply(CancelWork(training.work))
+    fleet.idle(RETRY_AFTER_MS)
+    fleet.assert_training_waits()
+
+    fleet.apply(RemovePeer("nas") if way_out == "retire" else RemoveArtifacts("gone", (newest,)))
+    assert (fleet.next_state(), fleet.state_alert()) == (older, "")
+
+
+def test_only_a_removal_starts_a_new_line_after_every_state_is_lost() -> None:
+    fleet = StatefulPipeline(score=0)
+    states = states_of(fleet.train(2))
+    fleet.lose(*states)
+    fleet.assert_training_waits()
+    assert all(digest[:12] in fleet.state_alert() for digest in states)
+
+    fleet.apply(RemoveArtifacts("gone", tuple(states)))
+    assert (fleet.next_state(), fleet.state_alert()) == (None, "")
+
+
+def test_a_template_that_stops_using_state_does_not_wait_for_it() -> None:
+    fleet = StatefulPipeline(score=0)
+    (only_state,) = states_of(fleet.train(1))
+    fleet.switch_off(only_state)
+    fleet.apply(setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
+    assert (fleet.next_state(), fleet.state_alert()) == (None, "")
+
+
+def test_an_item_with_an_older_state_is_replaced_when_the_newest_state_reappears() -> None:
+    fleet = StatefulPipeline(score=0)
+    older, newest = states_of(fleet.train(2))
+    fleet.lose(newest)
+    outdated = fleet.next_training()
+    assert fleet.inputs(outdated.work)["state"] == older
+    fleet.decide()
+
+    fleet.apply(AddHolder(newest, "node-0"))
+    fleet.decide()
+    assert fleet.state.work[outdated.work].status is WorkStatus.CANCELLED
+    assert fleet.next_state() == newest
+
+
+def test_a_running_job_is_not_cancelled_when_its_state_is_lost() -> None:
+    fleet = StatefulPipeline(score=0)
+    _, newest = states_of(fleet.train(2))
+    training = fleet.next_training()
+    while fleet.state.work[training.work].status is WorkStatus.PENDING:
+        for job in fleet.live():
+            fleet.finish(job)
+        fleet.decide()
+    fleet.lose(newest)
+    assert queue_training(fleet.state) == []
+
+
+@pytest.mark.parametrize("score", [0, 4])
+def test_the_model_of_a_stopped_job_inherits_the_input_state(score: int) -> None:
+    fleet = StatefulPipeline(score)
+    (first_state,) = states_of(fleet.train(1))
+    fleet.stops_training = True
+    *_, partial = fleet.train(4)
+    inputs = fleet.inputs(fleet.next_training().work)
+    assert (inputs["state"], inputs["init"]) == (first_state, partial.digest)
+    assert bool(fleet.state.totals[fleet.key].promotions) == bool(score)
+
+    if score:
+        branch = f"{fleet.key}.fork"
+        fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
+        assert fleet.next_state(branch) == first_state
+
+
+def test_training_continues_from_a_state_whose_export_failed() -> None:
+    fleet = StatefulPipeline(score=0)
+    (model,) = fleet.train(1)
+    training = fleet.next_training()
+    fleet.run_until(lambda: fleet.state.work[training.work].status is WorkStatus.COMPLETED)
+    fleet.apply(CancelWork(f"{training.work}-pack"))
+    fleet.idle(RETRY_AFTER_MS)
+    inputs = fleet.inputs(fleet.next_training().work)
+    assert (inputs["state"], inputs["init"]) == (digest_of(f"{training.work} 2"), model.digest)
+
+
+def test_the_state_of_the_previous_champion_is_retained_for_a_rollback() -> None:
+    fleet = StatefulPipeline(score=0)
+
+    def promote(model: Model) -> None:
+        champion = fleet.state.index.champions[fleet.key]
+        fleet.apply(PromoteModel(fleet.key, model.digest, champion, Evidence("operator", note="stronger")))
+
+    fleet.score = lambda work: 2 if work.startswith("watch") else 4 if "random" in work or "validation" in work else 0
+    promote(previous := fleet.train(1)[-1])
+    promote(champion := fleet.train(3)[-1])
+    fleet.train(6)
+    assert fleet.state.index.champions[fleet.key] == champion.digest
+    assert previous.state in fleet.stored_states()
+
+    branch = f"{fleet.key}.fork"
+    fleet.apply(RollbackModel(fleet.key, previous.digest, champion.digest, "weaker"))
+    fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
+    assert fleet.next_state(branch) == previous.state
+    assert fleet.next_state() == fleet.trained()[-1].state
+
+
+def test_a_branch_of_a_champion_whose_state_has_expired_does_not_start_from_nothing() -> None:
+    fleet = StatefulPipeline(score=0)
+    oldest, *_ = fleet.train(5)
+    assert oldest.state not in fleet.state.artifacts
+    champion, branch = fleet.state.index.champions[fleet.key], f"{fleet.key}.fork"
+    fleet.apply(PromoteModel(fleet.key, oldest.digest, champion, Evidence("operator", note="stronger")))
+    fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
+    inputs = fleet.inputs(fleet.next_training(branch).work)
+    assert inputs["state"] in states_of(fleet.trained()[4:])
+    assert inputs["init"] == oldest.digest
+
+
+def test_a_branch_resumes_from_its_newest_state_after_a_take_over_is_undone() -> None:
+    fleet = StatefulPipeline(score=0)
+    fleet.train(1)
+    branch = f"{fleet.key}.fork"
+    fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
+    *_, newest = fleet.train(2, branch)
+    fleet.apply(TakeOverBranch(branch, "try"))
+    assert not {newest.state, newest.digest} & {digest for digest, _ in expired_artifacts(fleet.state)}
+    fleet.apply(TakeBackBranch(branch, "undo"))
+    assert fleet.next_state(branch) == newest.state
