@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 
-from ringrift_cluster.scheduler.gang_selection import Pool, node_pools
+from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
 from ringrift_cluster.scheduler.node_selection import Allocation
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer

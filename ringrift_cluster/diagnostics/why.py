@@ -24,6 +24,7 @@ from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.node_selection import build_node_requirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from statemachine import queries
+from statemachine.jobs import start_failures
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -124,7 +125,9 @@ class SchedulingExplainer:
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
         allocator = node_cache_for(state).for_work
         capable_nodes = [
-            peer for peer in _sample_evenly(list(state.peers.values())) if allocator.look(state, demand, peer, ())
+            peer
+            for peer in _sample_evenly(list(state.peers.values()))
+            if allocator.look(state, demand, peer, ()) and not self._suspension_obstacle(peer, item)
         ]
         urgent_jobs = {
             peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
@@ -229,7 +232,17 @@ class SchedulingExplainer:
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
         allocator = node_cache_for(state).for_work
         is_free = peer.peer in allocator.peers and allocator.look(state, demand, peer, allocator.jobs(peer.peer))
-        return None if is_free else self._obstacle_on_node(peer, item)
+        return self._suspension_obstacle(peer, item) if is_free else self._obstacle_on_node(peer, item)
+
+    def _suspension_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
+        """Return an obstacle if the scheduler keeps an item off a node because jobs fail to start there."""
+        state = self._state
+        failures = node_cache_for(state).for_work.avoided_nodes(state, item).suspended.get(peer.peer)
+        if failures is None:
+            return None
+        wait_s = (start_failures.suspended_until_ms(failures) - state.now_ms + 999) // 1000
+        text = f"{peer.peer} is avoided for another {wait_s} s because jobs fail to start on it ({failures.reason})"
+        return Obstacle("not_starting", f"{text}; check the node's log and restart the node")
 
     def explain_capacity(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
@@ -255,6 +268,8 @@ class SchedulingExplainer:
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
         if allocator.look(state, demand, peer, self._live_node_jobs(name)) is None:
             return self.explain_capacity(peer, spec.work_type, needs, demand.lacked)
+        if suspension := self._suspension_obstacle(peer, item):
+            return suspension
         assignment = self._next_assignments.get(name)
         if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
             if gating_work_expected(state):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from ringrift_cluster.monitoring.failed_starts import failed_start_alarms
 from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.late_work import late_work_alerts
 from statemachine.alarms import current, idle_gpus
@@ -14,7 +15,12 @@ from statemachine.state import State
 
 def all_alarms(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
-    return (*late_work_alerts(state), *current.active_alarms(state), *idle_gpus.idle_gpu_alarms(state))
+    return (
+        *late_work_alerts(state),
+        *failed_start_alarms(state),
+        *current.active_alarms(state),
+        *idle_gpus.idle_gpu_alarms(state),
+    )
 
 
 class AlertSummary(NamedTuple):

@@ -8,13 +8,11 @@ allocation is a reservation. Only one gang per network holds a reservation, so t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
 from heapq import nsmallest
 from operator import attrgetter
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
+from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
 from ringrift_cluster.scheduler.node_selection import Allocation, D, NodeOffer, NodeRank, OfferCache, rank_node
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
@@ -22,47 +20,29 @@ from statemachine.commands.work import PlaceWork
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
-from statemachine.types import Needs
-from statemachine.work.gang_members import gang_network
-
-
-class Pool(NamedTuple):
-    """A gang network and a GPU model. The model is empty for a gang that needs no GPU."""
-
-    network: str
-    gpu_model: str
 
 
 class _Candidate(NamedTuple):
-    #: Nodes on which the item has already failed come last.
-    sort_key: tuple[bool, NodeRank]
+    #: Nodes on which jobs fail to start come last, after those on which the item has already failed.
+    sort_key: tuple[int, bool, NodeRank]
     peer: Peer
     offer: NodeOffer
-
-
-def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
-    """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
-    if not (network := gang_network(peer)):
-        return
-    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus) if needs.gpus else {}
-    if len(models) < 2:
-        yield Pool(network, next(iter(models), "")), peer
-        return
-    for model in models:
-        gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)
-        yield Pool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
 
 
 def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
     candidates: dict[Pool, list[_Candidate]] = defaultdict(list)
+    avoided = offers.avoided_nodes(state, item)
     for name, peer in offers.peers.items():
+        if name in avoided.suspended:
+            continue
         for pool, pool_peer in node_pools(peer, needs):
             jobs = offers.jobs(name)
             offer = offers.look(state, demand, pool_peer, jobs)
             if offer is not None and not (offer.jobs and pool.network in offers.reserved_networks):
-                sort_key = name in item.failed_on, rank_node(state, peer, jobs, offer)
+                failed_starts = avoided.failure_counts.get(name, 0)
+                sort_key = failed_starts, name in item.failed_on, rank_node(state, peer, jobs, offer)
                 candidates[pool].append(_Candidate(sort_key, peer, offer))
     gangs = {
         pool: nsmallest(needs.nodes, nodes, key=attrgetter("sort_key"))

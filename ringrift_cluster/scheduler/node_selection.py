@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
+from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes
 from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, board_size_class
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
@@ -60,7 +61,8 @@ class Allocation:
 class NodeRequirements(NamedTuple):
     """A work item's requirements on a node. If no node fits one item, no node fits any item with the same demand."""
 
-    #: The work type if it needs whole GPUs. Empty for all other types, which follow the same placement rules.
+    #: The work type if it needs whole GPUs or fails to start on some node. Empty for all other types, which follow the
+    #: same placement rules.
     work_type: str
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
@@ -74,7 +76,7 @@ class NodeRequirements(NamedTuple):
 def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
     """Return the demand of work items with the given type, config, resource needs and template."""
     measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
-    kind = work_type if work_type in WHOLE_GPU_TYPES else ""
+    kind = work_type if work_type in WHOLE_GPU_TYPES or work_type in state.index.start_failures else ""
     size = board_size_class(config) if needs.gpus else 0
     return NodeRequirements(kind, needs, measured, size, programs_missing_on_nodes(state, template, config))
 
@@ -137,6 +139,7 @@ class OfferCache(Generic[D]):
         self._rankings: dict[D, _OfferRanking] = {}
         self._evaluations_left = 0
         self._holders: dict[tuple[str, ...], Counter[str]] = {}
+        self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
 
     def begin(self, *, everywhere: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
@@ -144,6 +147,7 @@ class OfferCache(Generic[D]):
             self._invalidate_node(name)
         self._planned.clear()
         self._holders.clear()
+        self._avoided.clear()
         self.reserved_networks.clear()
         self._evaluations_left = sys.maxsize if everywhere else MAX_NODE_EVALUATIONS
 
@@ -171,19 +175,34 @@ class OfferCache(Generic[D]):
         self._planned[name] = jobs
         self._invalidate_node(name)
 
+    def avoided_nodes(self, state: State, item: Work) -> AvoidedNodes:
+        """Return the nodes that a work item avoids in the current pass."""
+        spec = item.spec
+        key = spec.work_type, spec.config, spec.template, spec.needs
+        if key not in self._avoided:
+            self._avoided[key] = find_avoided_nodes(state, spec, self.peers)
+        return self._avoided[key]
+
     def best(self, state: State, demand: D, item: Work) -> Allocation | None:
         """Return the best allocation for a work item, or None if there is none.
 
-        Nodes on which the item has already failed come last. Ties go to the node that stores the most inputs.
+        Nodes on which jobs fail to start come last, after those on which the item has already failed. Ties go to the
+        node that stores the most inputs.
         """
         ranking = self._refresh_ranking(state, demand)
-        best = next((rank for rank in ranking.order if rank[-1] not in item.failed_on), ranking.order.first())
+        failure_counts, suspended = self.avoided_nodes(state, item)
+
+        def is_preferred(name: str) -> bool:
+            return name not in failure_counts and name not in item.failed_on
+
+        best = next((rank for rank in ranking.order if is_preferred(rank[-1])), None)
+        if best is None:
+            allowed = (rank for rank in ranking.order if rank[-1] not in suspended)
+            best = min(allowed, key=lambda rank: failure_counts.get(rank[-1], 0), default=None)
         if best is None or (self._requires_all_nodes and ranking.changed):
             return None
         local_inputs = self._count_local_inputs(state, item.reads)
-        holders = (
-            ranking.offers[name][0] for name in local_inputs if name in ranking.offers and name not in item.failed_on
-        )
+        holders = (ranking.offers[name][0] for name in local_inputs if name in ranking.offers and is_preferred(name))
         tied = (rank for rank in holders if rank[0] == best[0])
         _, slots, failures, name = min(
             [best, *islice(tied, MAX_TIED_NODES)], key=lambda key: (-local_inputs.get(key[-1], 0), key)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import Peer, PeerStatus
 
@@ -27,6 +29,8 @@ class PeerIndexes:
         self.with_orphans: set[str] = set()
         #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
+        #: The nodes that have a record of start failures for each work type, even if the record is no longer relevant.
+        self.start_failures: dict[str, set[str]] = {}
 
     def _index_peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
@@ -40,12 +44,9 @@ class PeerIndexes:
         ):
             (members.add if belongs else members.discard)(key)
         if (old and old.programs) is not (new and new.programs):
-            for name in old.lacking if old is not None else ():
-                self.lacking[name].discard(key)
-                if not self.lacking[name]:
-                    del self.lacking[name]
-            for name in new.lacking if new is not None else ():
-                self.lacking.setdefault(name, set()).add(key)
+            _move_node(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
+        if (old and old.start_failures) is not (new and new.start_failures):
+            _move_node(self.start_failures, key, _failed_work_types(old), _failed_work_types(new))
         if old is not None and new is not None and old.status is new.status:
             return (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains) != (
                 new.drain_deadline_ms,
@@ -70,3 +71,17 @@ class PeerIndexes:
                 index[label].discard(key)
                 if not index[label]:
                     del index[label]
+
+
+def _failed_work_types(node: Peer | None) -> list[str]:
+    return [failures.work_type for failures in (node and node.start_failures) or ()]
+
+
+def _move_node(index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]) -> None:
+    """Remove a node from some groups of an index and add it to others."""
+    for name in old_groups:
+        index[name].discard(node)
+        if not index[name]:
+            del index[name]
+    for name in new_groups:
+        index.setdefault(name, set()).add(node)

@@ -15,7 +15,7 @@ from statemachine.accounting import spending, usage
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob
 from statemachine.errors import Code, Refused
-from statemachine.jobs import quarantine, retries
+from statemachine.jobs import quarantine, retries, start_failures
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailure, Membership
 from statemachine.schema.peers import OWNER_HOURS_PREFIX, STOPPING
 from statemachine.schema.work import LIVE_WORK
@@ -56,10 +56,18 @@ def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
     first = memberships[0]
     for member, membership in zip(all_members, memberships, strict=True):
         if membership.checkpoint != first.checkpoint:
+            _record_missing_checkpoints(txn, all_members)
             _stop_for_checkpoint_mismatch(txn, member)
             return
     for member, membership in zip(all_members, memberships, strict=True):
         txn.jobs.change(member.job, gang=replace(membership, may_start=True, address=first.address, port=first.port))
+
+
+def _record_missing_checkpoints(txn: Txn, all_members: list[Job]) -> None:
+    """Count a start failure for each member that restored no checkpoint, although another member restored one."""
+    for member in all_members:
+        if not _membership(member).checkpoint:
+            start_failures.record_failed_start(txn, member, "the node could not restore the item's checkpoint")
 
 
 def _stop_for_checkpoint_mismatch(txn: Txn, job: Job) -> None:
@@ -122,10 +130,9 @@ def stop_after_result(txn: Txn, job: Job) -> None:
     _stop_other_members(txn, job, "rank 0 has finished")
 
 
-def late_member(txn: Txn, job: Job) -> Job:
-    """Return the first member that has not reached the start barrier, or `job` if all have."""
-    waiting_for = (member for member in members(txn.jobs.rows, job) if not _membership(member).ready)
-    return next(waiting_for, job)
+def late_members(txn: Txn, job: Job) -> list[Job]:
+    """Return the members that have not reached the start barrier, or only `job` if all have."""
+    return [member for member in members(txn.jobs.rows, job) if not _membership(member).ready] or [job]
 
 
 def finish_member(txn: Txn, job: Job, error_class: str) -> str:

@@ -27,7 +27,7 @@ from statemachine.commands.jobs import (
 )
 from statemachine.errors import Code, Refused
 from statemachine.indexes import deadlines
-from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries
+from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, start_failures
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.state import Txn
@@ -94,6 +94,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
         gangs.require_open_barrier(row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
+    start_failures.record_successful_start(txn, job)
     work = txn.work.require(row.work)
     if work.status is _CLAIMED:
         txn.work.change(work.work, status=_WORK_RUNS, attempts=work.attempts + 1)
@@ -276,6 +277,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     if job.actual is new_state:
         return txn.work.require(job.work).status
     check_transition(job, new_state)
+    if error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP:
+        start_failures.record_failed_start(txn, job, error)
     if job.gang:
         gangs.record_failure(txn, job, error_class, error, cmd.exit_code)
     txn.jobs.change(
@@ -326,6 +329,8 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
             f"cannot release job {job.job!r} while it is running; stop it and report its outcome",
         )
     check_transition(job, _STOPPED)
+    if job.desired is not _STOP:
+        start_failures.record_failed_start(txn, job, cmd.reason)
     if job.gang:
         gangs.record_failure(txn, job, "released", cmd.reason)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
@@ -369,10 +374,15 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             stored_texts.JOB_TIMED_OUT.render(txn, elapsed_ms=now - job.started_at_ms, timeout_ms=job.timeout_ms),
         )
     elif job.gang and job.desired is not _STOP:
-        late_member = gangs.late_member(txn, job)
-        gangs.stop_gang(txn, late_member, "released", _late_start_reason(txn, late_member), gangs.PROGRAM_ERROR)
+        late_members = gangs.late_members(txn, job)
+        for member in late_members:
+            start_failures.record_failed_start(txn, member, _late_start_reason(txn, member))
+        first_late = late_members[0]
+        gangs.stop_gang(txn, first_late, "released", _late_start_reason(txn, first_late), gangs.PROGRAM_ERROR)
     else:
         reason = _late_start_reason(txn, job)
+        if job.desired is not _STOP:
+            start_failures.record_failed_start(txn, job, reason)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
         if txn.cluster.feature_level < deadlines.STOP_BEFORE_REQUEUE_LEVEL or not request_stop(txn, job, reason):

@@ -17,6 +17,8 @@ OWNER_HOURS_PREFIX = "its owner has it"
 PREEMPTED = "its provider takes this machine away"
 #: The prefix of `not_ready` on a node that is shutting down or is close to its time limit, which is not a fault.
 STOPPING = "the node process is stopping"
+#: The `work_type` of the start failures that count the jobs of all work types.
+ANY_WORK_TYPE = ""
 
 
 class PeerStatus(TextEnum):
@@ -26,6 +28,17 @@ class PeerStatus(TextEnum):
     SUSPECT = "suspect"
     #: No heartbeat for `dead_after_ms`. The node's jobs are lost when their leases expire.
     DEAD = "dead"
+
+
+class StartFailures(Struct, frozen=True, gc=False):
+    """The consecutive failures to start jobs of one work type on a node, and the time and reason of the last one."""
+
+    work_type: str
+    count: int
+    at_ms: int
+    reason: str
+    #: The job's code version, if the node had not finished building it.
+    awaited_version: str
 
 
 class Peer(Struct, frozen=True, gc=False):
@@ -69,6 +82,8 @@ class Peer(Struct, frozen=True, gc=False):
     ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
     #: When an ephemeral node is removed. It applies only while the node is dead.
     remove_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    #: See `jobs.start_failures`.
+    start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(5)] = UNSET
 
     @property
     def may_be_absent(self) -> bool:

@@ -1,0 +1,75 @@
+"""Decides which nodes a work item avoids because jobs have failed to start on them.
+
+After one failure, a node ranks last. That is not enough in a busy cluster, where it is the only node with free
+capacity, so after repeated failures the node is suspended: items wait for the other nodes. No node is suspended if the
+other nodes could not run the item, or if they are the minority, because the cause is then unlikely to be the nodes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
+from statemachine.commands.work import AddWork
+from statemachine.jobs import start_failures
+from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
+from statemachine.state import State
+from statemachine.work.eligibility import placement_obstacle
+from statemachine.work.project_versions import programs_missing_on_nodes
+
+
+class AvoidedNodes(NamedTuple):
+    """The nodes that the items of one work type, config, template and resource requirements avoid."""
+
+    #: The number of consecutive start failures of each node that ranks last.
+    failure_counts: Mapping[str, int]
+    #: The nodes that get no such item now, each with the failures that are the reason.
+    suspended: Mapping[str, StartFailures]
+
+
+def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Peer]) -> AvoidedNodes:
+    """Return the nodes among `schedulable` that a work item avoids."""
+    failure_counts: dict[str, int] = {}
+    suspended: dict[str, StartFailures] = {}
+    work_types = (spec.work_type, ANY_WORK_TYPE)
+    names = {name for work_type in work_types for name in state.index.start_failures.get(work_type, ())}
+    for name in names & schedulable.keys():
+        for failures in start_failures.relevant_failures(state.peers[name], state.now_ms):
+            if failures.work_type not in work_types:
+                continue
+            failure_counts[name] = max(failure_counts.get(name, 0), failures.count)
+            if state.now_ms < start_failures.suspended_until_ms(failures):
+                suspended[name] = failures
+    if suspended and not _other_nodes_suffice(state, spec, schedulable, suspended):
+        suspended = {}
+    return AvoidedNodes(failure_counts, suspended)
+
+
+def _other_nodes_suffice(
+    state: State, spec: AddWork, schedulable: Mapping[str, Peer], suspended: Collection[str]
+) -> bool:
+    """Return whether the other nodes could run an item if idle, and are at least half of the nodes that could."""
+    needs = state.resource_needs(spec)
+    lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+
+    def suitable_pools(peer: Peer) -> list[Pool]:
+        pools = node_pools(peer, needs) if needs.nodes > 1 else [(Pool("", ""), peer)]
+        return [
+            pool
+            for pool, pool_peer in pools
+            if placement_obstacle(pool_peer, spec.work_type, needs, (), state.limits, lacked) is None
+        ]
+
+    suspended_count = sum(bool(suitable_pools(schedulable[name])) for name in suspended)
+    other_count = 0
+    pool_sizes: Counter[Pool] = Counter()
+    for name, peer in schedulable.items():
+        if name in suspended or not (pools := suitable_pools(peer)):
+            continue
+        other_count += 1
+        pool_sizes.update(pools)
+        if other_count >= suspended_count and max(pool_sizes.values()) >= needs.nodes:
+            return True
+    return False

@@ -1,0 +1,32 @@
+"""The pools of nodes from which the members of a gang can come."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from statemachine.schema.peers import Peer
+from statemachine.types import Needs
+from statemachine.work.gang_members import gang_network
+
+
+class Pool(NamedTuple):
+    """A gang network and a GPU model. The model is empty for a gang that needs no GPU."""
+
+    network: str
+    gpu_model: str
+
+
+def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
+    """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
+    if not (network := gang_network(peer)):
+        return
+    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus) if needs.gpus else {}
+    if len(models) < 2:
+        yield Pool(network, next(iter(models), "")), peer
+        return
+    for model in models:
+        gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)
+        yield Pool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
