@@ -161,6 +161,20 @@ def test_a_gang_whose_member_is_late_is_released_with_a_backoff() -> None:
     assert row.ready_at_ms > cluster.now_ms
 
 
+@pytest.mark.parametrize(("gang_lease_ms", "expected_ms"), [(12_000, 12_000), (1_000, 3 * TIMING.heartbeat_ms)])
+def test_a_gang_lease_lasts_at_least_three_heartbeats(gang_lease_ms: int, expected_ms: int) -> None:
+    cluster = queued(setting("timing", replace(TIMING, gang_lease_ms=gang_lease_ms)), placed("w", "a", "b"))
+    assert [member.lease_ms for member in start_gang(cluster, "w")] == [expected_ms, expected_ms]
+
+
+@pytest.mark.parametrize(("error_class", "failures"), [("preempted", 0), ("infrastructure", 1)])
+def test_a_preempted_member_is_not_a_failure_of_its_node(error_class: str, failures: int) -> None:
+    cluster, first, second = running()
+    cluster.do(fails(second, error_class), fails(first, "stopped"))
+    assert cluster.status("w") == "pending"
+    assert [cluster.state.peers[name].failures for name in "ab"] == [0, failures]
+
+
 @pytest.mark.parametrize("after_agent_restart", [False, True])
 def test_members_with_different_checkpoints_do_not_start(after_agent_restart: bool) -> None:
     cluster = queued(placed("w", "a", "b"))
