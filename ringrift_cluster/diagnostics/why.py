@@ -24,14 +24,15 @@ from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.node_selection import build_node_requirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from statemachine import queries
+from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import start_failures
 from statemachine.query_results import Reason, Why
-from statemachine.schema.jobs import Job
+from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work import availability
+from statemachine.work import availability, gang_members
 from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
 from statemachine.work.project_versions import describe_build, programs_missing_on_nodes
 
@@ -78,7 +79,8 @@ class SchedulingExplainer:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
         if job.gang:
-            return Why(item.status, f"{item.status} {gangs.describe_live_gang(self._state, job)}")
+            message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"
+            return Why(item.status, message + self._describe_silent_nodes(job))
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
         if build := describe_build(self._state, job):
             message += f" ({build})"
@@ -89,7 +91,22 @@ class SchedulingExplainer:
                 f"; its process failed and was restarted {restarts.count} time{'s' * (restarts.count != 1)} on that"
                 f" node, last error ({restarts.error_class}): {restarts.error}"
             )
-        return Why(item.status, message)
+        return Why(item.status, message + self._describe_silent_nodes(job))
+
+    def _describe_silent_nodes(self, first_job: Job) -> str:
+        """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
+        state = self._state
+        jobs = (job for job in gang_members.members(state.jobs, first_job) if job.actual in LIVE_JOB and not job.claim)
+        silent_jobs = [job for job in jobs if state.peers[job.peer].status is not PeerStatus.ALIVE]
+        if not silent_jobs:
+            return ""
+        job = max(silent_jobs, key=lambda job: lease_end_ms(job, state.peers))
+        node = state.peers[job.peer]
+        wait_s = max(lease_end_ms(job, state.peers) - state.now_ms + 999, 0) // 1000
+        text = f"; {node.peer} is {node.status}, and unless it returns, the item is requeued within {wait_s} s"
+        if node.status is PeerStatus.DEAD:
+            text += f"; if the machine is gone for good, `ringrift-node retire {node.peer}` releases the item now"
+        return text
 
     def stalled(self) -> Why | None:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""

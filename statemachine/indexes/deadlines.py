@@ -71,6 +71,7 @@ def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 
     if job.actual is _RUNNING:
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
         return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
+    # A job with a start lease is due after `start_within_ms`. Any other job may be running under its full lease.
     window_ms = max(timing.start_within_ms, job.lease_ms)
     stop_requested = level >= STOP_BEFORE_REQUEUE_LEVEL and job.desired is Desired.STOP
     return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))

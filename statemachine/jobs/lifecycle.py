@@ -92,6 +92,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     if row.gang:
         gangs.require_open_barrier(row)
+    _grant_full_lease(txn, row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
     start_failures.record_successful_start(txn, job)
@@ -100,6 +101,12 @@ def _mark_running(txn: Txn, row: Job) -> Job:
         txn.work.change(work.work, status=_WORK_RUNS, attempts=work.attempts + 1)
         txn.emit("WorkStarted", row.work, job=row.job, peer=row.peer, **txn.subject(row))
     return job
+
+
+def _grant_full_lease(txn: Txn, job: Job) -> None:
+    """Replace a job's start lease with its full lease. This also extends the time within which the job must start."""
+    if job.full_lease_ms:
+        txn.jobs.change(job.job, lease_ms=job.full_lease_ms, full_lease_ms=0)
 
 
 def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
@@ -119,9 +126,10 @@ def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
 
 
 def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
-    """Extend the leases of claimed jobs. Return the jobs whose fences are invalid and the jobs that should stop.
+    """Renew the leases of jobs. Return the jobs whose fences are invalid and the jobs that should stop.
 
-    A worker renews a lease only while it runs the job, so the first renewal also marks the job as running.
+    A worker renews a lease only while it runs the job, so the first renewal also marks the job as running. An agent
+    renews a job only to replace its start lease.
     """
     stale_jobs: list[str] = []
     stopping_jobs: list[str] = []
@@ -136,6 +144,8 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
         update_job_progress(txn, renewal, job.peer)
         if job.desired is _STOP:
             stopping_jobs.append(job.job)
+        else:
+            _grant_full_lease(txn, job)
     return {"over": stale_jobs, "stop": stopping_jobs}
 
 

@@ -121,6 +121,8 @@ class Job(Struct, frozen=True, gc=False):
     version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET
     #: Set if the job is a member of a gang.
     gang: Annotated[Membership | UnsetType, SinceLevel(4)] = UNSET
+    #: While `lease_ms` is a start lease, the longer lease that replaces it when the job is renewed or starts; then 0.
+    full_lease_ms: Annotated[int | UnsetType, SinceLevel(5)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -26,6 +26,11 @@ CLAIM_SCAN = 512
 WORKER_ACTIVE_MS = 600_000
 #: Maximum number of external workers whose most recent claim is remembered.
 MAX_TRACKED_WORKERS = 1024
+#: From this feature level on, an agent's job has a start lease, which is no longer than `timing.start_within_ms`. A
+#: silent node may have started its job, so only a shorter lease makes it safe to requeue the item that early.
+START_LEASE_LEVEL = 5
+#: Minimum length of a shortened lease, in heartbeat intervals, so that one missed heartbeat does not end it.
+MIN_LEASE_HEARTBEATS = 3
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _CLAIMED, _RUN, _GRANTED = WorkStatus.CLAIMED, Desired.RUN, Actual.PENDING
 
@@ -195,7 +200,12 @@ def create_fenced_job(
     needs, lease_ms = txn.state.resource_needs(spec), timing.lease_duration_ms(spec.work_type)
     if needs.nodes > 1:
         # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.
-        lease_ms = min(lease_ms, max(timing.gang_lease_ms, 3 * timing.heartbeat_ms))
+        lease_ms = min(lease_ms, max(timing.gang_lease_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms))
+    full_lease_ms: int | UnsetType = UNSET
+    if not claim and txn.cluster.feature_level >= START_LEASE_LEVEL:
+        start_lease_ms = max(timing.start_within_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms)
+        if start_lease_ms < lease_ms:
+            lease_ms, full_lease_ms = start_lease_ms, lease_ms
     job = Job(
         job=name,
         work=spec.work,
@@ -217,6 +227,7 @@ def create_fenced_job(
         games=games,
         sharers=sharers if sharers > 1 else UNSET,
         version=version,
+        full_lease_ms=full_lease_ms,
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)

@@ -43,6 +43,7 @@ from executors.agent.runner.steps.results import (
     upload_ephemeral_outputs,
 )
 from executors.agent.runner.steps.speed import measure_machine_speed
+from executors.agent.runner.steps.start_lease import extending_lease_for_downloads, require_full_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.state_db import JobRecord
 from executors.backoff import Backoff
@@ -80,6 +81,7 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     measure_machine_speed,
     wait_at_barrier,
     confirm_restart,
+    require_full_lease,
     create_job_dir,
     exclude_earlier_losses,
 )
@@ -280,9 +282,10 @@ class JobRunner:
         """Run the preparation steps and start the job process. Raises Cancelled and NotStarted."""
         prepared = PreparedJob()
         try:
-            for step in PRE_RUN_STEPS:
-                await step(self, prepared)
-                self.orders.check()
+            async with extending_lease_for_downloads(self):
+                for step in PRE_RUN_STEPS:
+                    await step(self, prepared)
+                    self.orders.check()
         except OSError as error:
             raise JobStartError("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)

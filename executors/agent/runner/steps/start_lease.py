@@ -1,0 +1,71 @@
+"""Extends a job's start lease, the short lease that lets the cluster requeue the item soon if this node dies.
+
+The job process starts only after the cluster has confirmed the full lease, from which its grace period is derived.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob
+from statemachine.commands.jobs import RenewJobs
+from statemachine.errors import Done
+from statemachine.types import JobProgress
+
+
+async def require_full_lease(runner: JobContext, start: PreparedJob) -> None:
+    """Obtain the job's full lease. Raises JobStartError, or JobPreparationCancelled if the job is being stopped."""
+    if runner.job.full_lease_ms and not await runner.orders.await_interruptible_step(_extend_lease(runner)):
+        runner.orders.check()
+        raise JobStartError("infrastructure", "the cluster did not extend the job's start lease")
+
+
+async def _extend_lease(runner: JobContext) -> bool:
+    """Ask the cluster for the full lease, and return whether it was granted. Release the job if it must not start."""
+    response = await runner.report(RenewJobs((JobProgress(*runner.key),)))
+    if not isinstance(response, Done) or not isinstance(response.value, dict):
+        return False
+    if response.value["over"] or response.value["stop"]:
+        runner.release("stop requested before the job started")
+        return False
+    runner.job = replace(runner.job, lease_ms=runner.job.full_lease_ms or runner.job.lease_ms, full_lease_ms=UNSET)
+    runner.assignment = replace(runner.assignment, job=runner.job)
+    return True
+
+
+@contextlib.asynccontextmanager
+async def extending_lease_for_downloads(runner: JobContext) -> AsyncIterator[None]:
+    """Give the preparation in the `async with` block the full lease if it is slow because files are still arriving."""
+    if not runner.job.full_lease_ms:
+        yield
+        return
+    task = asyncio.create_task(_extend_lease_if_downloading(runner), name=f"start lease of {runner.job.job}")
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def _extend_lease_if_downloading(runner: JobContext) -> None:
+    """Observe the third quarter of the start lease: late enough to notice a stall, and early enough for the request.
+
+    All downloads of the node count, because the job's files may be queued behind others.
+    """
+    transfers, lease_s = runner.context.transfers, runner.job.lease_ms / 1000
+
+    def received_bytes() -> int:
+        return transfers.fetched_bytes + sum(
+            download.received_bytes for download in transfers.active_downloads.values()
+        )
+
+    await asyncio.sleep(lease_s / 2)
+    bytes_before = received_bytes()
+    await asyncio.sleep(lease_s / 4)
+    if runner.job.full_lease_ms and received_bytes() > bytes_before:
+        await _extend_lease(runner)

@@ -1,0 +1,110 @@
+"""An agent starts a job only with the full lease, and obtains that lease early while files are still arriving."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from executors.agent.runner.steps import start_lease
+from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
+from executors.agent.runner.steps.step import JobStartError, PreparedJob
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import RenewJobs, ReportJob, StopJob
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.errors import Code, Rejected
+from statemachine.queries import node_job_assignments
+from statemachine.settings import Timing
+from statemachine.types import Beat
+from tests.executors.agents import UNTIL_GO, node
+from tests.executors.memory import QUICK, eventually
+from tests.support import state_machine
+
+WINDOW_MS, LEASE_MS = 100_000, 900_000
+
+
+def preparing_runner() -> tuple[state_machine.Cluster, Any]:
+    """Return a cluster and the part of a runner that the lease steps use, for a job with a start lease."""
+    cluster = state_machine.given(
+        RaiseFeatureLevel(5),
+        state_machine.setting("timing", Timing(start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})),
+        state_machine.node("a"),
+        state_machine.item("w"),
+        state_machine.bound("w", "a"),
+    )
+    (assignment,) = node_job_assignments(cluster.state, "a")
+    orders = JobStopRequests()
+
+    async def report(command: RenewJobs) -> object:
+        return cluster.apply(command)[0]
+
+    def release(reason: str) -> None:
+        orders.release_reason = reason
+        orders.interrupt()
+
+    transfers = SimpleNamespace(fetched_bytes=0, active_downloads={"file": SimpleNamespace(received_bytes=0)})
+    job, context = assignment.job, SimpleNamespace(transfers=transfers)
+    fields = {"assignment": assignment, "context": context, "orders": orders, "report": report, "release": release}
+    return cluster, SimpleNamespace(job=job, key=(job.job, job.fence), **fields)
+
+
+async def test_the_process_starts_with_the_full_lease_and_grace_period(tmp_path: Path) -> None:
+    timing = replace(QUICK, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
+    async with node(tmp_path, timing) as one:
+        facts = replace(one.cluster.state.peers["n1"].facts, feature_level=5)
+        one.cluster.must(RecordHeartbeats((Beat("n1", one.agent.heartbeat.incarnation, facts),)), RaiseFeatureLevel(5))
+        job = await one.runs(UNTIL_GO, grace_ms=2 * WINDOW_MS)
+        await eventually(lambda: one.cluster.state.jobs[job.job].actual == "running")
+        runner = one.agent.runners[job.job, job.fence]
+        assert (job.lease_ms, runner.job.lease_ms, runner.assignment.job.lease_ms) == (WINDOW_MS, LEASE_MS, LEASE_MS)
+        assert runner.grace_s == 2 * WINDOW_MS / 1000
+        reports = [type(command) for command in one.cluster.commands if isinstance(command, RenewJobs | ReportJob)]
+        assert reports == [RenewJobs, ReportJob]
+
+
+@pytest.mark.parametrize("event", ["stop requested", "lease expired"])
+async def test_a_job_that_the_cluster_has_given_up_does_not_start(event: str) -> None:
+    cluster, runner = preparing_runner()
+    if event == "stop requested":
+        cluster.do(StopJob(*runner.key, "asked"))
+    else:
+        cluster.after(WINDOW_MS)
+    with pytest.raises(JobPreparationCancelled):
+        await start_lease.require_full_lease(runner, PreparedJob())
+    assert runner.job.lease_ms == WINDOW_MS
+
+
+async def test_a_refused_renewal_fails_the_start() -> None:
+    _, runner = preparing_runner()
+
+    async def refuse(command: RenewJobs) -> Rejected:
+        return Rejected(Code.INTERNAL, "refused")
+
+    runner.report = refuse
+    with pytest.raises(JobStartError):
+        await start_lease.require_full_lease(runner, PreparedJob())
+
+
+@pytest.mark.parametrize(("stalls_after_ms", "lease_ms"), [(WINDOW_MS // 2, WINDOW_MS), (WINDOW_MS, LEASE_MS)])
+async def test_a_slow_download_extends_the_lease_and_a_stalled_one_does_not(
+    monkeypatch: pytest.MonkeyPatch, stalls_after_ms: int, lease_ms: int
+) -> None:
+    cluster, runner = preparing_runner()
+    download, tasks = runner.context.transfers.active_downloads["file"], []
+
+    async def receive_one_byte_per_ms(duration_s: float) -> None:
+        download.received_bytes = min(download.received_bytes + round(1000 * duration_s), stalls_after_ms)
+
+    def create_task(coroutine: Any, name: str) -> asyncio.Task[None]:
+        tasks.append(asyncio.create_task(coroutine, name=name))
+        return tasks[-1]
+
+    virtual_time = SimpleNamespace(sleep=receive_one_byte_per_ms, create_task=create_task, gather=asyncio.gather)
+    monkeypatch.setattr(start_lease, "asyncio", virtual_time)
+    async with start_lease.extending_lease_for_downloads(runner):
+        await asyncio.gather(*tasks)
+    assert (cluster.job("w").lease_ms, runner.job.lease_ms) == (lease_ms, lease_ms)

@@ -1,0 +1,40 @@
+"""`why` says when an item leaves a node that has stopped sending heartbeats."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringrift_cluster.diagnostics.why import SchedulingExplainer
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import ReleaseJob
+from statemachine.commands.peers import RemovePeer
+from statemachine.settings import Timing
+from tests.support.gangs import gang_item, gang_node, placed
+from tests.support.messages import mentions
+from tests.support.state_machine import Cluster, bound, given, setting
+
+TIMING = Timing(heartbeat_ms=2_000, suspect_after_ms=10_000, dead_after_ms=20_000, start_within_ms=60_000)
+RETIRE = "ringrift-node retire gone"
+
+
+def explanation(cluster: Cluster) -> str:
+    return SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"]).sentence
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+@pytest.mark.parametrize("remedy", ["wait", "retire"])
+def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, remedy: str) -> None:
+    cluster = given(RaiseFeatureLevel(5), setting("timing", TIMING), gang_node("gone"), gang_node("up"))
+    cluster.do(gang_item("w", nodes), bound("w", "gone") if nodes == 1 else placed("w", "up", "gone"))
+    cluster.after(12_000, beating=["up"])
+    assert all(mentions(explanation(cluster), value) for value in ("suspect", 48))
+    assert RETIRE not in explanation(cluster)
+    if nodes == 2:
+        cluster.do(ReleaseJob("w.1", 1, "asked"))
+    cluster.after(10_000, beating=["up"])
+    assert all(mentions(explanation(cluster), value) for value in ("dead", 38, RETIRE))
+    if remedy == "retire":
+        cluster.do(RemovePeer("gone"))
+    else:
+        cluster.after(38_000, beating=["up"])
+    assert cluster.status("w") == "pending"

@@ -1,0 +1,79 @@
+"""`start_within_ms` applies to jobs with a longer lease, but never while a job may be running."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import ReleaseJob, RenewJobs, StopJob
+from statemachine.settings import Timing
+from statemachine.types import JobProgress
+from tests.support.gangs import gang_item, gang_node, latest_members, placed, start_gang
+from tests.support.state_machine import Cluster, Step, bound, claimable, claimed, given, item, setting, started
+
+WINDOW_MS, LEASE_MS = 10_000, 60_000
+TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
+RENEWAL = RenewJobs((JobProgress("w.1", 1),))
+
+
+def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> Cluster:
+    nodes = (gang_node(name, feature_level=5) for name in "ab")
+    return given(RaiseFeatureLevel(level), setting("timing", timing), *nodes, *steps)
+
+
+def assert_requeued_after(cluster: Cluster, wait_ms: int) -> None:
+    assert cluster.after(wait_ms - 1).status("w") != "pending"
+    assert cluster.after(1).status("w") == "pending"
+
+
+@pytest.mark.parametrize(("level", "wait_ms"), [(4, LEASE_MS), (5, WINDOW_MS)])
+def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level: int, wait_ms: int) -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), level=level)
+    assert cluster.job("w").lease_ms == wait_ms
+    assert_requeued_after(cluster, wait_ms)
+    assert cluster.state.work["w"].attempts == 0
+
+
+@pytest.mark.parametrize("report", [RENEWAL, started("w")], ids=["renewed", "running"])
+def test_a_job_that_may_be_running_keeps_its_item_for_the_full_lease(report: Step) -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), report, report)
+    assert cluster.restored().state.jobs == cluster.state.jobs
+    assert_requeued_after(cluster, LEASE_MS)
+
+
+@pytest.mark.parametrize(("reports", "wait_ms"), [((), WINDOW_MS), ((RENEWAL,), LEASE_MS)])
+def test_a_live_node_is_asked_to_release_a_late_job(reports: tuple[Step, ...], wait_ms: int) -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), *reports)
+    assert cluster.after(wait_ms - 1, beating="a").job("w").desired == "run"
+    assert cluster.after(1, beating="a").job("w").desired == "stop"
+    assert cluster.do(ReleaseJob("w.1", 1, "asked")) == "pending"
+
+
+def test_a_job_that_must_stop_does_not_get_the_full_lease() -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), StopJob("w.1", 1, "asked"))
+    assert cluster.do(RENEWAL) == {"over": [], "stop": ["w.1"]}
+    assert_requeued_after(cluster, WINDOW_MS)
+
+
+def test_a_start_lease_lasts_at_least_three_heartbeats() -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), timing=replace(TIMING, start_within_ms=1))
+    assert cluster.job("w").lease_ms == 3 * TIMING.heartbeat_ms
+
+
+def test_an_external_worker_gets_the_full_lease_with_its_claim() -> None:
+    assert_requeued_after(cluster_with(claimable("w"), claimed("claim")), LEASE_MS)
+
+
+def test_every_member_of_a_gang_has_a_start_lease() -> None:
+    cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
+    assert [member.lease_ms for member in latest_members(cluster, "w")] == [WINDOW_MS, WINDOW_MS]
+    assert [member.lease_ms for member in start_gang(cluster, "w")] == [LEASE_MS, LEASE_MS]
+
+
+def test_raising_the_level_does_not_shorten_the_lease_of_an_assigned_job() -> None:
+    cluster = cluster_with(item("w"), bound("w", "a"), RaiseFeatureLevel(5), level=4)
+    twin = cluster.restored()
+    assert_requeued_after(cluster, LEASE_MS)
+    assert_requeued_after(twin, LEASE_MS)
+    assert twin.machine.chain == cluster.machine.chain
