@@ -37,7 +37,7 @@ NODE = "ringrift-node"
 TEST = re.compile(r"\b(tests/[\w/]+\.py)(?:::(\w+(?:::\w+)*))?")
 LINK = re.compile(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)")
 ENDPOINT = re.compile(r"\b(GET|HEAD|POST|PUT|DELETE) (/[\w/{}-]+(?:\.json)?)")
-PATH = re.compile(r"`(/[a-z][\w/{}-]*)`")
+PATH = re.compile(r"`(/(?!dev/)[a-z][\w/{}-]*)`")
 METRIC = re.compile(r"\bringrift_[a-z_]+\b")
 INLINE = re.compile(r"`([^`]+)`")
 CODE = re.compile(r"\b([45]\d\d) `(\w+)`")
@@ -175,7 +175,7 @@ def wrong_in(words: list[str]) -> str:
         word = rest.pop(0)
         if word in ("|", ">", "&", "&&", ";"):
             break
-        if not word.startswith("-"):
+        if word == "-" or not word.startswith("-"):
             positional += 1
             continue
         name, equals, _ = word.partition("=")

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-import bz2
-import gzip
-import lzma
 import re
-import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import StrEnum
-from io import BufferedIOBase
 from pathlib import Path, PurePath
 
-from executors.game_records.counting import CHUNK_BYTES
+from executors.storage.compression import ZSTANDARD, DecompressionError, detect_compression, read_decompressed
 from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
 
@@ -22,14 +17,8 @@ JSON_SUFFIXES = (".jsonl", ".ndjson", ".json")
 #: Text formats that have no header, so that a file can be split between two games.
 STREAM_SUFFIXES = (".jsonl", ".ndjson", ".pgn", ".sgf", ".sgfs", ".epd", ".txt")
 COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst")
-_DECOMPRESSORS: dict[bytes, Callable[[Path], BufferedIOBase]] = {
-    b"\x1f\x8b": gzip.GzipFile,
-    b"\xfd7zXZ\0": lzma.LZMAFile,
-    **{b"BZh%d" % level: bz2.BZ2File for level in range(1, 10)},
-}
 #: The start of a JSON object or array, unlike a PGN tag, or an object that follows a truncated first line.
 _JSON_START = re.compile(r'\s*(?:\{|\[\s*(?:[-\d"\[\]{]|$)|[^\n]*\n\{")')
-_ZSTANDARD = b"\x28\xb5\x2f\xfd"
 
 
 class GameImportError(Exception):
@@ -79,19 +68,19 @@ def detect_format(head: bytes) -> Format:
 
 def decompress(path: Path, head: bytes, folder: Path, max_bytes: int) -> Path:
     """Return a decompressed copy of a file in `folder`, or the file itself if it is not compressed."""
-    if head.startswith(_ZSTANDARD):
+    compression = detect_compression(head)
+    if compression is ZSTANDARD:
         raise GameImportError("the file is compressed with Zstandard; decompress it with `zstd -d` first")
-    opener = next((opener for magic, opener in _DECOMPRESSORS.items() if head.startswith(magic)), None)
-    if opener is None:
+    if compression is None or compression.opener is None:
         return path
     copy = folder / "decompressed" / (path.stem if path.suffix.lower() in COMPRESSED_SUFFIXES else path.name)
     copy.parent.mkdir(exist_ok=True)
     try:
-        with opener(path) as source, copy.open("wb") as output:
-            while chunk := source.read(CHUNK_BYTES):
+        with copy.open("wb") as output:
+            for chunk in read_decompressed(path, compression.opener):
                 output.write(chunk)
                 check_size(output.tell(), max_bytes, "the decompressed file")
-    except (EOFError, zlib.error, lzma.LZMAError) as error:
+    except DecompressionError as error:
         raise GameImportError(f"cannot decompress the file: {error}") from error
     return copy
 

@@ -138,9 +138,7 @@ def _open_archive(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
 
             yield open_member
     except tarfile.TarError as error:
-        raise SnapshotDamaged(
-            f"the file is neither a snapshot nor a complete uncompressed tar archive ({error})"
-        ) from error
+        raise SnapshotDamaged(f"the file is neither a snapshot nor a complete tar archive ({error})") from error
 
 
 def _decode_manifest(text: bytes) -> BackupManifest:

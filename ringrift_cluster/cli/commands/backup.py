@@ -4,27 +4,41 @@ from __future__ import annotations
 
 import os
 import shlex
+import stat
+import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO
 
+import click
 from msgspec import Struct
 
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.store import BlobStore
 from ringrift_cluster.cli.commands import backup_files
+from ringrift_cluster.cli.commands.backup_input import open_backup
+from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliContext, Json, describe_file_error, fail
+from ringrift_cluster.cli.core.context import (
+    EXIT_UNAVAILABLE,
+    EXIT_USAGE,
+    BackupToRead,
+    CliContext,
+    Json,
+    describe_file_error,
+    fail,
+)
 from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
+from ringrift_cluster.client.destinations import draft_for, draft_for_stream, follow_links
 from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupContents, BackupManifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 from statemachine.types import VoterInfo
@@ -53,7 +67,13 @@ class Backup(Struct, frozen=True):
 
 def backup(
     call: CliContext,
-    file: Annotated[Path, Argument(help="Output file. An existing file is replaced once the backup is complete.")],
+    file: Annotated[
+        str,
+        Argument(
+            parser=click.Path(),
+            help="Output file, or - for stdout. An existing file is replaced once the backup is complete.",
+        ),
+    ],
     with_files: Annotated[
         bool, Option("--with-files", help="Include champions, kept models, training state and the project code in use.")
     ] = False,
@@ -64,42 +84,74 @@ def backup(
     """Back up the cluster state to a file. Models and code can be included.
 
     The backup contains every change that was acknowledged before the command started. It is written under a temporary
-    name, verified, and then renamed.
+    name, verified, and then renamed. A symbolic link is followed. For stdout, a pipe or a device, the backup is
+    prepared in TMPDIR and then copied, and the summary goes to stderr.
 
     Exit code 3 means that the cluster or a required file is unavailable. An existing backup with the same name is kept.
     """
     if allow_missing and not with_files:
         raise fail("--allow-missing applies only to a backup with files; add --with-files.", EXIT_USAGE)
-    # The name is fixed so that the next backup removes the leftovers of a killed backup.
-    scratch = file.with_name(f"{file.name}.download")
-    draft, manifest = file.with_name(f"{file.name}.part"), BackupManifest()
+    manifest, is_streamed = BackupManifest(), is_stream(file)
+    label = "stdout" if file == STDOUT else file
     try:
-        with call.connect() as client:
-            header, machine = _fetch_state(client.backup(), draft)
-        if with_files:
-            with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
-                manifest = _bundle_artifacts_with_snapshot(client, machine, draft, scratch)
-        if not allow_missing:
-            _fail_on_missing_artifacts(manifest)
-        draft.replace(file)
-        sync_directory(file.absolute().parent)
+        with _draft_for_backup_stream(file, label) if is_streamed else _draft_for_backup_file(file) as draft:
+            with call.connect() as client:
+                header, machine = _fetch_state(client.backup(), draft)
+            if with_files:
+                with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
+                    manifest = _bundle_artifacts_with_snapshot(client, machine, draft)
+            if not allow_missing:
+                _fail_on_missing_artifacts(manifest)
+            size_bytes = draft.stat().st_size
     except OSError as error:
-        raise fail(f"the backup {file} cannot be written: {diagnose_error(file, error)}.", EXIT_USAGE) from error
-    finally:
-        draft.unlink(missing_ok=True)
+        problem = diagnose_error(Path(file), error)
+        advice = " (a backup for a stream is prepared in TMPDIR)" if is_streamed and problem.is_full else ""
+        raise fail(f"the backup cannot be written to {label}: {problem}{advice}.", EXIT_USAGE) from error
     result = Backup(
-        file=str(file),
+        file=label,
         cluster_id=header.cluster_id,
         index=header.index,
         term=header.term,
         digest=header.chain.hex(),
         rows=sum(header.rows.values()),
-        size_bytes=file.stat().st_size,
+        size_bytes=size_bytes,
         files=manifest.files,
         missing=manifest.missing,
     )
     _warn_of_missing(manifest)
-    call.emit(result, _format_backup_summary)
+    with redirect_stdout(sys.stderr if is_streamed else sys.stdout):
+        call.emit(result, _format_backup_summary)
+
+
+@contextmanager
+def _draft_for_backup_file(name: str) -> Iterator[Path]:
+    path = Path(name).expanduser()
+    with draft_for(path) as draft:
+        yield draft
+    sync_directory(follow_links(path).parent)
+
+
+@contextmanager
+def _draft_for_backup_stream(name: str, label: str) -> Iterator[Path]:
+    with open_stream(name) as stream:
+        if stream.isatty():
+            raise fail(f"a backup is binary data, and {label} is a terminal; name a file or use a pipe.", EXIT_USAGE)
+        if _is_shared_with_stderr(stream):
+            raise fail(
+                f"{label} also receives stderr, whose messages would corrupt the backup; redirect stderr elsewhere.",
+                EXIT_USAGE,
+            )
+        with draft_for_stream(stream) as draft:
+            yield draft
+
+
+def _is_shared_with_stderr(stream: BinaryIO) -> bool:
+    """Return whether stderr goes to the same file or pipe. A device such as /dev/null may be shared."""
+    try:
+        status = os.fstat(stream.fileno())
+        return os.path.samestat(status, os.fstat(sys.stderr.fileno())) and not stat.S_ISCHR(status.st_mode)
+    except OSError:  # One of the two has no file descriptor.
+        return False
 
 
 @contextmanager
@@ -124,10 +176,10 @@ def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMac
         ) from error
 
 
-def _bundle_artifacts_with_snapshot(
-    client: Client, machine: StateMachine, draft: Path, scratch: Path
-) -> BackupManifest:
+def _bundle_artifacts_with_snapshot(client: Client, machine: StateMachine, draft: Path) -> BackupManifest:
     """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
+    # The name is fixed so that the next backup removes the leftovers of a killed backup.
+    scratch = draft.with_suffix(".download")
     scratch.mkdir(mode=0o700, exist_ok=True)
     snapshot, download = scratch / "state", scratch / "artifact"
     try:
@@ -196,7 +248,7 @@ def initial_voter_info(member: Member) -> VoterInfo:
 
 
 def restore(
-    file: Annotated[Path, Argument(help="A file created by `backup`.")],
+    file: BackupToRead,
     data_dir: Annotated[Path, Option(help="The data directory of the new cluster's first voter.")],
     cluster: Annotated[
         str, Option("--cluster", metavar="NODE=HOST:PORT[/RAFT]", help="The first voter. Add more once it is running.")
@@ -217,21 +269,23 @@ def restore(
     from ringrift_cluster.raft.recovery import restore_from_backup as begin
 
     member = parse_first_voter(cluster, "--cluster", tls=tls)
-    contents = read_backup_archive(file)
-    manifest = contents.manifest or BackupManifest()
+    with open_backup(file) as verified:
+        contents = verified.contents
+        manifest = contents.manifest or BackupManifest()
 
-    def add_files() -> None:
-        if manifest.files:
-            folder = data_dir / "artifacts"
-            folder.mkdir(mode=0o700, exist_ok=True)
-            backup_archive.extract_artifacts(file, manifest, BlobStore(folder))
+        def add_files() -> None:
+            if manifest.files:
+                folder = data_dir / "artifacts"
+                folder.mkdir(mode=0o700, exist_ok=True)
+                backup_archive.extract_artifacts(verified.path, manifest, BlobStore(folder))
 
-    try:
-        new_cluster = begin(data_dir, initial_voter_info(member), contents.header, contents.machine, add_files)
-    except SnapshotDamaged as error:
-        raise fail(f"the backup {file} changed while it was read: {error}; restore it again.", EXIT_USAGE) from error
-    except (RaftError, OSError) as error:
-        raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
+        try:
+            new_cluster = begin(data_dir, initial_voter_info(member), contents.header, contents.machine, add_files)
+        except SnapshotDamaged as error:
+            message = f"the backup {file} changed while it was read: {error}; restore it again."
+            raise fail(message, EXIT_USAGE) from error
+        except (RaftError, OSError) as error:
+            raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
     def lines(_: object) -> Iterable[Printable]:
         yield from _format_file_table(manifest.files)
@@ -242,16 +296,6 @@ def restore(
 
     _warn_of_missing(manifest)
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
-
-
-def read_backup_archive(file: Path) -> BackupContents:
-    """Read and verify a backup. Exit with an error if it is unreadable or corrupt."""
-    try:
-        return backup_archive.read(file)
-    except OSError as error:
-        raise fail(f"the backup {file} cannot be read ({diagnose_error(file, error)}).", EXIT_USAGE) from error
-    except SnapshotDamaged as error:
-        raise fail(f"the backup {file} is damaged: {error}; use another backup.", EXIT_USAGE) from error
 
 
 def describe_restored_cluster(new_cluster: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:

@@ -6,7 +6,7 @@ import datetime as dt
 import os
 import shlex
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import quote
@@ -20,6 +20,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.defaults import own_cluster
+from ringrift_cluster.client.destinations import draft_for
 from ringrift_cluster.security.certs import (
     LOOPBACK_HOSTS,
     CertificateError,
@@ -79,21 +80,17 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
 
     A key is useless without its certificate, so a failed write must not leave half of a pair.
     """
-    drafts = [path.with_name(f".{path.name}.{os.getpid()}") for path, _, _ in files]
     try:
-        for draft, (path, data, mode) in zip(drafts, files, strict=True):
-            path.parent.mkdir(exist_ok=True, mode=0o700)
-            with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
-                out.write(data)
-        for draft, (path, _, _) in zip(drafts, files, strict=True):
-            draft.rename(path)
+        with ExitStack() as deliveries:
+            # The stack delivers the last draft first.
+            for path, data, mode in reversed(files):
+                path.parent.mkdir(exist_ok=True, mode=0o700)
+                draft = deliveries.enter_context(draft_for(path, suffix=f".{os.getpid()}"))
+                with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
+                    out.write(data)
     except OSError as error:
         problem = diagnose_error(files[0][0], error)
         raise fail(f"{problem.path} cannot be written ({problem}).", EXIT_USAGE) from error
-    finally:
-        for draft in drafts:
-            with suppress(OSError):
-                draft.unlink()
 
 
 def _fail_if_files_exist(directory: Path, name: str, advice: str) -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
-from typing import Annotated, cast
-
-import click
+from typing import Annotated, BinaryIO, cast
 
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import (
@@ -21,6 +20,7 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_count
+from ringrift_cluster.client import destinations
 from ringrift_cluster.client.operations.outputs import GamesKind
 from ringrift_cluster.protocol.outputs import Downloaded
 from ringrift_cluster.protocol.work import WorkView
@@ -49,10 +49,14 @@ Newest = Annotated[
 
 
 def is_stream(out: str) -> bool:
-    """Return whether `--out` is stdout, a device or a pipe, which cannot be replaced like a file."""
-    # The name of a descriptor may be a link to a regular file, and replacing it would replace the link.
-    is_descriptor = out in (STDOUT, "/dev/stdout", "/dev/stderr") or out.startswith("/dev/fd/")
-    return is_descriptor or Path(out).is_char_device() or Path(out).is_fifo()
+    """Return whether a destination is stdout, a device or a pipe, which cannot be replaced like a file."""
+    with _report_write_errors(out):
+        return out == STDOUT or destinations.is_stream(Path(out).expanduser())
+
+
+def open_stream(out: str) -> AbstractContextManager[BinaryIO]:
+    """Open a destination for which `is_stream` is true. Raises OSError."""
+    return nullcontext(sys.stdout.buffer) if out == STDOUT else destinations.open_stream(Path(out).expanduser())
 
 
 def _is_directory(out: str) -> bool:
@@ -66,26 +70,19 @@ def _report_write_errors(target: object) -> Iterator[None]:
     except BrokenPipeError:
         raise
     except OSError as error:
-        raise fail(f"cannot write {target} ({error.strerror}); choose another --out.", EXIT_USAGE) from error
+        raise fail(f"cannot write {target} ({error.strerror}); choose another destination.", EXIT_USAGE) from error
 
 
 @contextmanager
 def destination(call: CliContext, out: str, default_name: str) -> Iterator[Path]:
     """Yield the path to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
-    import shutil  # Imported lazily, like tempfile, because all `work` commands load this module.
-    from tempfile import TemporaryDirectory
-
     if out == STDOUT and call.as_json:
         raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
     if is_stream(out):
-        # The temporary file ensures that only verified data reaches the stream.
-        with _report_write_errors(out), TemporaryDirectory(prefix="ringrift-download-") as folder:
-            yield (path := Path(folder, "download"))
-            if path.is_dir():
+        with _report_write_errors(out), open_stream(out) as stream, destinations.draft_for_stream(stream) as draft:
+            yield draft
+            if draft.is_dir():
                 raise fail(f"{default_name} is a directory; specify a path for it with --out.", EXIT_USAGE)
-            if path.exists():
-                with path.open("rb") as source, click.open_file(out, "wb") as stream:
-                    shutil.copyfileobj(source, stream)
         return
     path = Path(out).expanduser() / (default_name if _is_directory(out) else "")
     with _report_write_errors(path):

@@ -52,6 +52,8 @@ def create(
     if out is None:
         call.emit(call.client.token_create(request), _format_token_with_secret)
         return
+    if str(out) == "-":
+        raise fail("--out takes the name of a new file, not -; omit --out to print the secret.", EXIT_USAGE)
     created = create_token_file(call.client, request, out)
     call.emit(
         msgspec.structs.replace(created, secret=""),

@@ -118,6 +118,13 @@ OfConfig = Annotated[str, Option(help="Show only this game config.", names="conf
 Node = Annotated[str, Argument(help="The node ID.", names="node")]
 Item = Annotated[str, Argument(help="The work item ID, or a unique prefix.", names="item", ids="item")]
 Config = Annotated[str, Argument(help="The game config.", names="config")]
+BackupToRead = Annotated[
+    str,
+    Argument(
+        parser=click.Path(),
+        help="A file created by `backup`, or - for stdin. It may be compressed with gzip, xz or bzip2.",
+    ),
+]
 Params = Annotated[list[str] | None, Option("--param", "-p", help="A job parameter, as NAME=VALUE. Can be repeated.")]
 
 

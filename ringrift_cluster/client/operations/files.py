@@ -8,6 +8,7 @@ from typing import BinaryIO, Literal
 
 import msgspec
 
+from ringrift_cluster.client.destinations import draft_for
 from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.paths import path_of
@@ -55,15 +56,9 @@ def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
 
 
 def download_file(session: Session, digest: str, path: Path) -> Flow[int]:
-    """Download an artifact and return its size in bytes. `path` is replaced only by a complete, verified file."""
-    partial_path = path.with_name(f"{path.name}.part")
-    try:
-        with partial_path.open("wb") as file:
-            size = yield from stream_artifact(session, digest, file)
-        partial_path.replace(path)
-    finally:
-        partial_path.unlink(missing_ok=True)
-    return size
+    """Download an artifact and return its size in bytes. `path` receives only complete, verified data."""
+    with draft_for(path) as draft, draft.open("wb") as file:
+        return (yield from stream_artifact(session, digest, file))
 
 
 class FileOperations(Resource):

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, Literal
 
+from ringrift_cluster.client.destinations import draft_for, follow_links, is_stream
 from ringrift_cluster.client.errors import Invalid, NotFound
-from ringrift_cluster.client.operations.files import download_file, stream_artifact
+from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.games import GamesFiles, GamesFilter
@@ -137,17 +138,19 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
     from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
     from executors.storage.packed_tree import TreeArchiveError
 
-    download = path.with_name(f"{path.name}.download")
-    try:
-        size = yield from download_file(session, digest, download)
-        if directory_archive.is_archive(download):
-            directory_archive.unpack(download, path)
-        else:
-            download.replace(path)
-    except TreeArchiveError as error:
-        raise Invalid(ProblemDocument("invalid", str(error))) from error
-    finally:
-        download.unlink(missing_ok=True)
+    with draft_for(path) as draft:
+        with draft.open("wb") as file:
+            size = yield from stream_artifact(session, digest, file)
+        if not directory_archive.is_archive(draft):
+            return size
+        if is_stream(path):
+            detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"
+            raise Invalid(ProblemDocument("invalid", detail))
+        try:
+            directory_archive.unpack(draft, follow_links(path))
+        except TreeArchiveError as error:
+            raise Invalid(ProblemDocument("invalid", str(error))) from error
+        draft.unlink()
     return size
 
 
@@ -166,9 +169,9 @@ def _download_separately(session: Session, files: Sequence[OutputFile], paths: S
 
 
 def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) -> Flow[Downloaded]:
-    partial_path, games, missing = path.with_name(f"{path.name}.part"), 0, list[str]()
-    try:
-        with partial_path.open("w+b") as output:
+    games, missing = 0, list[str]()
+    with draft_for(path) as draft:
+        with draft.open("w+b") as output:
             for file in files:
                 start = output.tell()
                 try:
@@ -181,10 +184,8 @@ def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) 
                     games += file.games
             size = output.tell()
         if len(missing) == len(files):
+            draft.unlink()
             return Downloaded([], 0, 0, missing)
-        partial_path.replace(path)
-    finally:
-        partial_path.unlink(missing_ok=True)
     return Downloaded([str(path)], size, games, missing)
 
 

@@ -38,7 +38,7 @@ def test_a_certificate_and_its_key_are_written_both_or_not_at_all(
         return {path: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()}
 
     def full(path: Any, *rest: Any) -> int:
-        if ".gpu-1." in str(path) and next(left) == 0:
+        if "gpu-1." in str(path) and next(left) == 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return really(path, *rest)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Self
 
 from ringrift_cluster.cli.commands.fleet.options import (
@@ -18,7 +17,7 @@ from ringrift_cluster.cli.commands.fleet.options import (
     Python,
 )
 from ringrift_cluster.cli.core.command import Argument, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Json, fail
+from ringrift_cluster.cli.core.context import EXIT_USAGE, BackupToRead, CliContext, Json, fail
 
 if TYPE_CHECKING:
     from ringrift_cluster.cli.commands.fleet.machines import Machines
@@ -146,7 +145,7 @@ def renew_certs(
 
 def restore(
     ssh: SshOptions,
-    file: Annotated[Path, Argument(help="A file created by `backup`.")],
+    file: BackupToRead,
     hosts: Annotated[
         list[str] | None, Argument(help=f"The new voters, each as a {_TARGET}. Default: the old voters.")
     ] = None,
@@ -168,18 +167,15 @@ def restore(
     The command changes nothing while an old voter responds. The exit code is 0 if all voters and all reachable
     followers are ready, and 1 otherwise.
     """
+    from ringrift_cluster.cli.commands.backup_input import open_backup
     from ringrift_cluster.cli.commands.fleet.restore import restore_cluster
     from ringrift_cluster.cli.commands.fleet.voters import voter_spec
 
-    restore_cluster(
-        ssh.machines(as_json=as_json),
-        file,
-        hosts or [],
-        cluster=cluster,
-        replace_logs=replace_logs,
-        ca_key=ca_key,
-        spec=voter_spec(to, extra, set_ or []),
-    )
+    machines, spec = ssh.machines(as_json=as_json), voter_spec(to, extra, set_ or [])
+    with open_backup(file) as backup:
+        restore_cluster(
+            machines, backup, hosts or [], cluster=cluster, replace_logs=replace_logs, ca_key=ca_key, spec=spec
+        )
 
 
 def uninstall(

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from click.exceptions import Exit
 
 from executors.drivers.ssh.login import resolve_host_name
-from ringrift_cluster.cli.commands.backup import read_backup_archive
+from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
 from ringrift_cluster.cli.commands.certs import make_authority_files, write_files
 from ringrift_cluster.cli.commands.fleet.certificates import renew_browser_certificate, trusts_authority
 from ringrift_cluster.cli.commands.fleet.create import AUTHORITY, AUTHORITY_DAYS, create_operator_token
@@ -81,7 +81,7 @@ class RestorePlan:
 
 def restore_cluster(
     machines: Machines,
-    file: Path,
+    backup: VerifiedBackup,
     hosts: Sequence[str],
     *,
     cluster: str,
@@ -91,7 +91,7 @@ def restore_cluster(
 ) -> None:
     """Restore a backup and reconnect the nodes. Exit with code 1 if the restore is refused or a node fails."""
     cluster_files = OwnCluster.here()
-    plan = plan_restore(machines, cluster_files, file, hosts, cluster, spec.settings, replace_logs=replace_logs)
+    plan = plan_restore(machines, cluster_files, backup, hosts, cluster, spec.settings, replace_logs=replace_logs)
     if spec.keeps_release:
         _require_recent_releases(plan)
     if not cluster_files.ca.exists() and ca_key is None:
@@ -100,7 +100,7 @@ def restore_cluster(
         print_text(f"created a new CA, because {cluster_files.ca} does not exist", err=True)
     authority = read_authority(cluster_files, ca_key)
     installer = VoterInstaller(machines, cluster_files, authority, _root_token(machines, cluster_files, plan), spec)
-    first_result = _restore_first_voter(installer, plan, file)
+    first_result = _restore_first_voter(installer, plan, backup)
     (first, member), *others = plan.voters
     save_voters(cluster_files, [voter_entry(member)])
     # The commands that complete the restore. `fleet restore` cannot be repeated, because a voter is running now.
@@ -157,7 +157,7 @@ def _add_voter_command(target: NamedMachine, member: Member) -> str:
 def plan_restore(
     machines: Machines,
     cluster_files: OwnCluster,
-    file: Path,
+    backup: VerifiedBackup,
     hosts: Sequence[str],
     cluster: str,
     settings: Mapping[str, Any],
@@ -165,7 +165,7 @@ def plan_restore(
     replace_logs: bool,
 ) -> RestorePlan:
     """Choose the machines and check that no part of the old cluster is in the way. Nothing is changed."""
-    contents = read_backup_archive(file)
+    contents = backup.contents
     for missing in contents.manifest.missing if contents.manifest else ():
         print_text(f"warning: the backup lacks {missing}: {missing.error}", err=True)
     if contents.manifest is None:
@@ -306,7 +306,7 @@ def _root_token(machines: Machines, cluster_files: OwnCluster, plan: RestorePlan
     return token
 
 
-def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, file: Path) -> InstallResult:
+def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, backup: VerifiedBackup) -> InstallResult:
     """Restore the backup on the first voter, stop the other nodes, and start that voter. Exit on failure."""
     machines, (first, member) = installer.machines, plan.voters[0]
     not_restored = "the backup was not restored; fix the error above and run this command again."
@@ -316,12 +316,12 @@ def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, file: Pat
         raise fail(f"{first.name}: {error}; the backup was not restored.", EXIT_REFUSED) from error
 
     async def restore(name: str, shell: Shell) -> Any:
-        size = file.stat().st_size
-        with file.open("rb") as backup:
+        size = backup.path.stat().st_size
+        with backup.path.open("rb") as file:
             for offset in range(0, size, PART_BYTES):
                 if offset:
                     progress_printer(name)(f"uploaded {format_byte_size(offset)} of {format_byte_size(size)}")
-                await shell.ask("upload", {"part": backup.read(PART_BYTES)}, offset=offset, size=size)
+                await shell.ask("upload", {"part": file.read(PART_BYTES)}, offset=offset, size=size)
         return await shell.ask("restore", release=result.release, voter=voter_entry(member))
 
     if not (stopped := machines.run([first], restore)):
@@ -344,7 +344,7 @@ def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, file: Pat
             f"{first.as_argument()}`, and run this command again with --replace-logs.",
             EXIT_REFUSED,
         )
-    machines.report(first.name, f"restored {file}", restored=str(file))
+    machines.report(first.name, f"restored {backup.name}", restored=backup.name)
     return result
 
 

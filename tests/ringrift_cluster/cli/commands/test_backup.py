@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import bz2
 import errno
+import gzip
 import io
 import json
+import lzma
+import os
 import random
+import sys
 import tarfile
+import tempfile
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
@@ -16,6 +22,8 @@ import pytest
 
 from executors.storage.store import BlobStore, BlobWriter
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands import backup
 from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.replication.server import ReplicationApp
@@ -25,9 +33,11 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.models import KeepModel, PromoteModel
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
-from statemachine.snapshot_format import SnapshotDamaged
+from statemachine.snapshot_format import MAGIC, SnapshotDamaged
 from statemachine.types import Evidence, Output
+from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
+from tests.support.pipes import named_pipe
 from tests.support.state_machine import CONFIG, claimable, claimed, game_config, setting, template
 
 REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "previous code")
@@ -225,3 +235,129 @@ def test_files_are_streamed(cli: Any, voter: Voter, store: BlobStore, file: Path
         tracemalloc.stop()
     assert digest in [entry["digest"] for entry in restored["files"]]
     assert peak_bytes < size_bytes / 2
+
+
+@pytest.fixture
+def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (directory := tmp_path / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(directory))
+    return directory
+
+
+WITH_AND_WITHOUT_FILES = pytest.mark.parametrize("options", [(), ("--with-files",)])
+COMPRESSORS = pytest.mark.parametrize("compress", [gzip.compress, lzma.compress, bz2.compress])
+
+
+@WITH_AND_WITHOUT_FILES
+@pytest.mark.usefixtures("digests")
+def test_a_backup_can_be_piped_to_a_restore(
+    url: str, tmp_path: Path, temporary_directory: Path, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]
+) -> None:
+    monkeypatch.chdir(temporary_directory)
+    taken = runner.invoke(app, ["backup", "-", *options, "--json", "--api", url])
+    summary = json.loads(taken.stderr)
+    assert (taken.exit_code, len(taken.stdout_bytes)) == (0, summary["size_bytes"])
+    words = ["restore", "-", "--data-dir", str(tmp_path / "new"), "--cluster", "n=127.0.0.1:9000", "--json"]
+    restored = json.loads(runner.invoke(app, words, input=taken.stdout_bytes).stdout)
+    assert (restored["index"], restored["files"]) == (summary["index"], summary["files"])
+    assert not list(temporary_directory.iterdir())
+
+
+@WITH_AND_WITHOUT_FILES
+@pytest.mark.usefixtures("digests")
+def test_a_backup_replaces_neither_a_link_nor_a_pipe(cli: Any, file: Path, options: tuple[str, ...]) -> None:
+    file.write_text("earlier")
+    (link := file.with_name("link")).symlink_to(file.name)
+    cli("backup", str(link), *options)
+    assert link.is_symlink()
+    index = backup_archive.read(file).header.index
+    with named_pipe(pipe := file.with_name("pipe")) as read_pipe:
+        assert not cli("backup", str(pipe), *options)
+        file.write_bytes(read_pipe())
+    assert backup_archive.read(file).header.index >= index
+    assert set(file.parent.iterdir()) == {file, link, pipe}
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_file_can_be_named_like_stdout(cli: Any, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(file.parent)
+    cli("backup", "./-")
+    assert Path("-").is_file()
+    cli("restore", "./-", "--data-dir", "new", "--cluster", "n=127.0.0.1:9000")
+
+
+def test_a_failed_backup_streams_nothing(cli: Any, digests: dict[str, str], store: BlobStore, file: Path) -> None:
+    store.path_for_digest(digests["champion"]).unlink()
+    with named_pipe(file) as read_pipe:
+        cli("backup", str(file), "--with-files", code=3)
+        assert read_pipe() == b""
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_backup_fails_if_the_reader_of_its_pipe_exits(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    monkeypatch.setattr(backup, "open_stream", lambda _: os.fdopen(writer, "wb"))
+    cli("backup", "-", code=2)
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_terminal_is_refused(cli: Any, file: Path) -> None:
+    controller, terminal = os.openpty()
+    with os.fdopen(controller, "rb"), os.fdopen(terminal, "wb"):
+        file.symlink_to(f"/dev/fd/{terminal}")
+        cli("backup", str(file), code=2)
+        restore(cli, file, code=2)
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_stream_that_also_receives_stderr_is_refused(url: str, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with file.open("w") as output, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", output)
+        patch.setattr(sys, "stderr", output)
+        code = app.main(["backup", "-", "--api", url], standalone_mode=False)
+    assert code == 2
+    assert MAGIC not in file.read_bytes()
+
+
+@COMPRESSORS
+@WITH_AND_WITHOUT_FILES
+@pytest.mark.usefixtures("digests")
+def test_a_compressed_backup_is_restored_unless_it_is_damaged(
+    cli: Any,
+    file: Path,
+    tmp_path: Path,
+    temporary_directory: Path,
+    options: tuple[str, ...],
+    compress: Callable[[bytes], bytes],
+) -> None:
+    taken = json.loads(cli("backup", str(file), *options, "--json"))
+    plain = file.read_bytes()
+    whole = compress(plain)
+    middle = len(whole) // 2
+    flipped = whole[:middle] + bytes([whole[middle] ^ 1]) + whole[middle + 1 :]
+    for damaged in (whole[:7], whole[:middle], whole[:-1], flipped, compress(plain[: len(plain) // 4])):
+        file.write_bytes(damaged)
+        restore(cli, file, code=2)
+        assert not (tmp_path / "new").exists()
+    file.write_bytes(compress(plain[:100]) + compress(plain[100:]))  # Parallel compressors write several streams.
+    restored = json.loads(restore(cli, file))
+    assert (restored["index"], restored["files"]) == (taken["index"], taken["files"])
+    assert set(BlobStore(tmp_path / "new" / "artifacts").digests()) == {entry["digest"] for entry in taken["files"]}
+    assert not list(temporary_directory.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("content", "command"),
+    [(b"\x28\xb5\x2f\xfd...", "zstd -d"), (b"PK\x03\x04...", "unzip"), (gzip.compress(b"PK\x03\x04..."), "unzip")],
+    ids=["zstd", "zip", "zip in gzip"],
+)
+def test_another_compression_is_refused_with_its_command(cli: Any, file: Path, content: bytes, command: str) -> None:
+    file.write_bytes(content)
+    assert f"`{command}`" in restore(cli, file, code=2)
+
+
+def test_a_restore_names_an_unusable_temporary_directory(cli: Any, file: Path, temporary_directory: Path) -> None:
+    file.write_bytes(gzip.compress(MAGIC))
+    temporary_directory.rmdir()
+    assert "TMPDIR" in restore(cli, file, code=2)

@@ -19,6 +19,7 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
+from tests.support.pipes import named_pipe
 
 CONFIG = "hex8_2p"
 
@@ -160,3 +161,58 @@ def test_unusable_models_and_unknown_configs_take_no_generation(cli: Any, voter:
     assert CONFIG in cli("models", "add", "chess", "net.pt", code=2)
     assert not voter.machine.state.artifacts
     cli("models", "add", "chess", "net.pt", "--force")
+
+
+@pytest.mark.parametrize(
+    "download",
+    [
+        lambda cli, client, digest, path: cli("work", "get", "item", "a.txt", "--out", str(path)),
+        lambda cli, client, digest, path: cli("games", "get", CONFIG, "--kind", "games", "--out", str(path)),
+        lambda cli, client, digest, path: client.download(digest, path),
+        lambda cli, client, digest, path: client.download_output(digest, path),
+        lambda cli, client, digest, path: client.download_games(path, config=CONFIG, kind="games", join=True),
+    ],
+)
+def test_no_download_replaces_a_link_or_a_pipe(cli: Any, worker: Worker, here: Path, download: Any) -> None:
+    (games := worker.folder / "a.txt").write_bytes(b"a\n")
+    worker.client.add_games(games, CONFIG, 1)
+    worker.complete("item", {"a.txt": b"a\n"}, "games")
+    digest = hashlib.sha256(b"a\n").hexdigest()
+    (link := here / "link.txt").symlink_to("target")
+    download(cli, worker.client, digest, link)
+    assert link.is_symlink()
+    with named_pipe(pipe := here / "pipe.txt") as read_pipe:
+        download(cli, worker.client, digest, pipe)
+        assert read_pipe() == b"a\n"
+    assert contents(here) == {"link.txt": b"a\n", "target": b"a\n"}
+
+
+def test_a_directory_is_unpacked_behind_a_link_but_not_into_a_pipe(cli: Any, worker: Worker, here: Path) -> None:
+    (directory := worker.folder / "net").mkdir()
+    (directory / "w.bin").write_bytes(b"w")
+    digest = json.loads(cli("models", "add", CONFIG, str(directory), "--force", "--json"))["digest"]
+    Path("link").symlink_to("target")
+    cli("models", "get", CONFIG, "g1", "--out", "link")
+    with named_pipe(pipe := here / "pipe") as read_pipe:
+        with pytest.raises(ClientError):
+            worker.client.download_output(digest, pipe)
+        assert read_pipe() == b""
+    assert contents(here) == {"target/w.bin": b"w"}
+
+
+def test_a_token_is_not_written_to_a_file_named_like_stdout(cli: Any, here: Path) -> None:
+    cli("token", "add", "reader", "--out", "-", code=2)
+    assert contents(here) == {}
+
+
+def test_a_renewed_certificate_replaces_the_targets_of_links(cli: Any, here: Path) -> None:
+    cli("certs", "init")
+    cli("certs", "issue", "a")
+    for name in ("a.key", "a.crt"):
+        Path("certs", name).rename(name)
+        Path("certs", name).symlink_to(here / name)
+    before = contents(here)
+    cli("certs", "renew", "a")
+    after = contents(here)
+    assert all(before[name] != after[name] == after[f"certs/{name}"] for name in ("a.key", "a.crt"))
+    assert Path("a.key").stat().st_mode & 0o777 == 0o600

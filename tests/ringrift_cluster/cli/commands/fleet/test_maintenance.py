@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.certs import issue_node_certificate, make_authority_files
 from ringrift_cluster.cli.commands.fleet import restore, saved_inventory, uninstall
 from ringrift_cluster.cli.commands.fleet.install import JoinTokens, NamedMachine, resolve_machine
@@ -315,22 +316,24 @@ def test_restore_refuses_raft_logs_and_unsuitable_machines(site: Site) -> None:
 
 
 def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: Site) -> None:
-    backup = Path(site.back_up())
+    file = site.back_up()
     site.make_foreign("gpu-1")
     site.unreachable.add("c")
     machines = Machines(SshAccessOptions(), False, False)
-    plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+    with open_backup(file) as backup:
+        plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
     assert [(target.name, member.port) for target, member in plan.voters] == [("a", site.ports["a"])]
     assert [target.name for target in plan.followers] == ["b"]
     assert (plan.absent, plan.unchecked_voters) == (["c", "gpu-1"], ["c"])
 
 
 def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None:
-    backup = Path(site.back_up())
+    file = site.back_up()
     for name in ("b", "gpu-1"):
         Maintenance(str(site.folder), name)._write_settings({"auth_token_file": f"token-of-{name}".encode()}, {})
     machines = Machines(SshAccessOptions(), False, False)
-    plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+    with open_backup(file) as backup:
+        plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
     assert [target.name for target in plan.root_token_holders] == ["b"]
     assert restore._root_token(machines, site.own, plan) == "token-of-b"
     assert ("gpu-1", "root_token") not in site.requests

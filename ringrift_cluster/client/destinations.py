@@ -1,0 +1,96 @@
+"""Writes to a path that the user named, which may be a file, a symbolic link, a pipe or a device.
+
+The content is prepared in a draft, so that the destination receives only complete data. The draft then replaces a
+regular file, or the file that a link points to. Anything else is a stream: it receives a copy and is never replaced.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+#: The directory that has an entry for each open file descriptor of this process.
+_DESCRIPTORS = Path("/dev/fd")
+_STDOUT_AND_STDERR = (1, 2)
+#: The number of links that Linux follows before it reports a loop.
+_MAX_LINKS = 40
+
+
+def follow_links(path: Path) -> Path:
+    """Return the absolute path that `path` finally refers to, which need not exist. Raises OSError for a loop.
+
+    The result can be the name of a file descriptor. That name is not followed, because the process that opened the
+    file would not see a file that replaces it.
+    """
+    target = path
+    for _ in range(_MAX_LINKS):
+        target = Path(os.path.realpath(target.parent), target.name)
+        if _descriptor_number(target) is not None or not target.is_symlink():
+            return target
+        target = target.parent / target.readlink()
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
+
+
+def _descriptor_number(path: Path) -> int | None:
+    return int(path.name) if path.name.isdecimal() and path.parent == _DESCRIPTORS.resolve() else None
+
+
+def is_stream(path: Path) -> bool:
+    """Return whether a path refers to a file descriptor, a pipe, a socket or a device. Raises OSError."""
+    if path.exists() and not (path.is_file() or path.is_dir()):
+        return True
+    return _descriptor_number(follow_links(path)) is not None
+
+
+def open_stream(path: Path) -> BinaryIO:
+    """Open a stream for writing. For a named pipe, this waits until the pipe has a reader. Raises OSError."""
+    if path.is_block_device():
+        raise OSError(errno.EINVAL, "it is a block device, whose contents would be overwritten", str(path))
+    descriptor = _descriptor_number(follow_links(path))
+    if descriptor in _STDOUT_AND_STDERR:
+        # Opening the name again fails if the descriptor is a socket, or a pipe of another user.
+        return os.fdopen(os.dup(descriptor), "wb")
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY), "wb")
+
+
+@contextmanager
+def draft_for(path: Path, suffix: str = ".part") -> Iterator[Path]:
+    """Yield an unused path for a draft, and deliver the draft to `path` when the block ends. Raises OSError.
+
+    Nothing is delivered if the block raises an exception or leaves no draft. The draft of a file is in the file's
+    directory and has its name plus `suffix`, so that the next attempt removes the draft of a killed process.
+    """
+    if is_stream(path):
+        with open_stream(path) as stream, draft_for_stream(stream) as draft:
+            yield draft
+        return
+    if path.is_dir():
+        raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
+    target = follow_links(path)
+    draft = target.with_name(target.name + suffix)
+    draft.unlink(missing_ok=True)
+    try:
+        yield draft
+        if draft.exists():
+            draft.replace(target)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+@contextmanager
+def draft_for_stream(stream: BinaryIO) -> Iterator[Path]:
+    """Like `draft_for`, for an open stream. The draft is in a private temporary directory."""
+    import shutil  # Imported lazily, like tempfile, because every command loads this module.
+    from tempfile import TemporaryDirectory
+
+    with TemporaryDirectory(prefix="ringrift-draft-") as folder:
+        draft = Path(folder, "draft")
+        yield draft
+        if draft.exists():
+            with draft.open("rb") as source:
+                shutil.copyfileobj(source, stream)
+            stream.flush()
