@@ -29,6 +29,8 @@ SECONDS ?= 15
 SEED ?= 1
 FROM ?= 8a3e49f
 ARGS ?=
+ONLY ?=
+SKIP ?=
 EXAMPLES ?= 100
 MERMAID := 12.4.1
 AXE := 4.14.1
@@ -68,6 +70,9 @@ demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promoti
 	@$(BIN)/ringrift-node demo $(ARGS)
 
 test: checks suite ## run the linters, the type checker and the test suite, as CI does
+
+long-checks: $(STAMP) ## run every long check that this machine can run, and print a summary (ONLY="chaos fuzz" SKIP="openspiel")
+	@$(BIN)/python -m tests.long_checks $(ONLY) $(addprefix --skip ,$(SKIP))
 
 quick: $(STAMP) ## run ruff and the fastest tests
 	$(BIN)/ruff check .
@@ -153,6 +158,10 @@ katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micr
 
 simulate: $(STAMP) ## simulate the cluster in virtual time with injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(LONG_TESTS)
+
+simulate-system: $(STAMP) ## simulate all features together under faults (SEEDS=100 FIRST_SEED=0 JOBS=2 ARGS="--hours 12")
+	$(BIN)/python -m tests.fleet.system --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(LONG_TESTS)
 
 simulate-proof: $(STAMP) ## disable each pysyncobj workaround in turn and print the first seed that fails
@@ -245,6 +254,8 @@ trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard, Lig
 
 bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)
+
+bench-tests: $(STAMP) ## test that the benchmark programs run, without measuring anything
 	$(LONG_TESTS)
 
 $(VENV)/.bench: pyproject.toml constraints.txt
