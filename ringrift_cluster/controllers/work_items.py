@@ -25,13 +25,13 @@ LOST_INPUT_REASON = "no node has one of its input files any more"
 
 
 def is_artifact_lost(state: State, digest: str) -> bool:
-    """Return whether an artifact has no copies, or has copies only on nodes that have long been unreachable.
+    """Return whether an artifact is deleted, or has no copies except on nodes that have long been unreachable.
 
     An artifact in an object store or on an external worker is never considered lost.
     """
     artifact = state.artifacts.get(digest)
     if artifact is None:
-        return False
+        return True
     holders = [state.peers.get(holder) for holder in artifact.holders]
     since = state.now_ms - LOST_AFTER_MS
     return all(
@@ -41,7 +41,7 @@ def is_artifact_lost(state: State, digest: str) -> bool:
 
 def is_available(state: State, digest: str) -> bool:
     """Return whether an artifact is registered and not lost."""
-    return digest in state.artifacts and not is_artifact_lost(state, digest)
+    return not is_artifact_lost(state, digest)
 
 
 def has_lost_input(state: State, item: Work) -> bool:
@@ -51,9 +51,8 @@ def has_lost_input(state: State, item: Work) -> bool:
 
 def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
-    by_holders = {
-        artifact.holders: artifact.digest for artifact in map(state.artifacts.get, digests) if artifact is not None
-    }
+    artifacts = ((digest, state.artifacts.get(digest)) for digest in digests)
+    by_holders = {artifact and artifact.holders: digest for digest, artifact in artifacts}
     return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 

@@ -33,6 +33,7 @@ from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.state import Txn
 from statemachine.types import JobProgress, Output
 from statemachine.work import checkpoints
+from statemachine.work.obsolete_items import missing_input_error
 from statemachine.work.project_versions import describe_build
 from statemachine.work.queue import pass_outputs_to_dependents
 
@@ -287,7 +288,8 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     if job.actual is new_state:
         return txn.work.require(job.work).status
     check_transition(job, new_state)
-    if error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP:
+    failed_to_start = error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP
+    if failed_to_start and not missing_input_error(txn.state, txn.work.require(job.work)):
         start_failures.record_failed_start(txn, job, error)
     if job.gang:
         gangs.record_failure(txn, job, error_class, error, cmd.exit_code)

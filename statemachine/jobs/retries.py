@@ -11,6 +11,7 @@ from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
 from statemachine.work.gang_members import responsible_job
+from statemachine.work.obsolete_items import missing_input_error
 from statemachine.work.queue import cancel_dependents
 
 #: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
@@ -55,7 +56,10 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
         work.work, attempts=attempts_used, job="", reason=reason, error_class=error_class, failed_on=failed_on
     )
     failure_reason = ""
-    if attempts_used >= work.spec.max_attempts:
+    if error_class == "infrastructure" and not job.claim and (error := missing_input_error(txn.state, work)):
+        # No node can fetch the file, and these failures consume no attempts, so the item would be requeued for hours.
+        failure_reason = f"the item cannot run: {error}; upload the file and retry the item"
+    elif attempts_used >= work.spec.max_attempts:
         failure_reason = stored_texts.ATTEMPTS_EXHAUSTED.render(txn, attempts=work.spec.max_attempts, reason=reason)
     elif len(set(failed_on)) >= limits.poisoned_after_peers:
         failure_reason = stored_texts.FAILED_ON_MANY_NODES.render(

@@ -21,7 +21,7 @@ from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import DEPENDENTS_LEVEL, Txn
 from statemachine.types import Input, Take, is_valid_id
-from statemachine.work import chains, checkpoints, gang_members
+from statemachine.work import chains, checkpoints, gang_members, obsolete_items
 from statemachine.work import window as work_window
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -260,6 +260,8 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     check_dependencies(txn, spec)
     if error := add_dependency_outputs(txn, item):
         raise Refused(Code.INVALID, error)
+    # Read the row again, because it may have just received inputs from its dependencies.
+    obsolete_items.refuse_obsolete_retry(txn.state, txn.work.require(item.work))
     now = txn.now_ms
     txn.work.change(
         item.work,

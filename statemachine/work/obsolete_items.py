@@ -1,0 +1,63 @@
+"""Detects work items that cannot run again, or must not, because the cluster has moved on since they were added."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from statemachine.errors import Code, Refused
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.work.window import all_item_inputs
+
+#: From this feature level on, an obsolete item cannot be retried, and an item with a deleted input is not requeued.
+LEVEL = 5
+
+
+def missing_input_error(state: State, item: Work) -> str:
+    """Describe the first input of an item that is not a registered artifact, or return "" if there is none.
+
+    An item without a template is exempt, because the external worker that claims it may have its own copy of the file.
+    """
+    if state.cluster.feature_level < LEVEL or not item.spec.template:
+        return ""
+    for file in all_item_inputs(state.artifacts, item):
+        if file.digest not in state.artifacts:
+            return f"its input {file.name!r} (artifact {file.digest}) has been deleted or was never uploaded"
+    return ""
+
+
+def refuse_obsolete_retry(state: State, item: Work) -> None:
+    """Refuse to retry an item that could not run, whose result would be ignored, or that would undo later training."""
+    for problem in _retry_problems(state, item) if state.cluster.feature_level >= LEVEL else ():
+        raise Refused(Code.CONFLICT, f"cannot retry work item {item.work!r}: {problem}")
+
+
+def _retry_problems(state: State, item: Work) -> Iterator[str]:
+    spec = item.spec
+    if error := missing_input_error(state, item):
+        yield f"{error}; upload the file, or add a new item"
+    test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)
+    if test is not None and test.status != "running":
+        yield f"its test {spec.gauntlet!r} is {test.status}; start a new test"
+    if (branch := state.branches.get(spec.config)) is not None:
+        # An item that was added after the branch had ended, such as a match between its models, does not depend on it.
+        if branch.finished_at_ms and item.created_at_ms <= branch.finished_at_ms:
+            yield f"its branch {spec.config} is {branch.status}; start a new branch"
+        if item.seq < branch.since:
+            yield f"its branch {spec.config} has been restarted with other settings; the branch queues its own items"
+    if _would_replace_newer_state(state, item):
+        yield (
+            f"{spec.config} has a newer model or training state, and training would continue from this item's older "
+            "state instead; the pipeline queues the next training item itself"
+        )
+
+
+def _would_replace_newer_state(state: State, item: Work) -> bool:
+    """Return whether an item trains with state, and its config has gained a state or a model since it was added."""
+    spec, template = item.spec, state.template(item.spec.template)
+    if spec.work_type != "training" or item.reproduces or template is None or not template.state:
+        return False
+    histories = state.index.artifacts.get((TRAINING_STATE, spec.config), ()), state.index.models.get(spec.config, ())
+    newest_seqs = (next(reversed(entries), (0, ""))[0] for entries in histories)
+    return max(newest_seqs) > item.seq

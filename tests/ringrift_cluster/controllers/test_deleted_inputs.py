@@ -1,0 +1,20 @@
+"""A pipeline item whose input has been deleted gives up its slot, even at a level that accepts its retry."""
+
+from __future__ import annotations
+
+from ringrift_cluster.controllers.training.train import queue_training, unfinished_training
+from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.work import CancelWork, RetryWork
+from tests.support.state_machine import CONFIG, digest_of, files, game_config, given, item, node, played, template
+
+
+def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
+    name = f"training-{CONFIG}-g1-0"
+    cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a"), *played("old"), *played("new"))
+    cluster.do(item(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
+    assert queue_training(cluster.state) == []
+    cluster.do(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
+    cluster.do(*queue_training(cluster.state))
+    assert cluster.status(name) == "cancelled"
+    assert unfinished_training(cluster.state, CONFIG) is None
