@@ -22,7 +22,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     rated_player_name,
     rating_game_priority,
 )
-from ringrift_cluster.controllers.work_items import is_artifact_lost, is_available
+from ringrift_cluster.controllers.work_items import is_artifact_lost
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
 from statemachine import queries
 from statemachine.commands import Command
@@ -54,6 +54,9 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     """
     seat_calibration = calibration.read(state, config, test)
     sprt_result = sprt.evaluate_sprt(test, seat_calibration.equal if seat_calibration else None)
+    is_calibrating = seat_calibration is not None and seat_calibration.missing
+    if (is_calibrating or not sprt_result.verdict) and (note := _describe_lost_player(state, test)):
+        return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     if seat_calibration and seat_calibration.missing:
         if len(seat_calibration.failures) > MAX_FAILED_EVALUATIONS:
             note = f"the opponent failed to play against itself: {seat_calibration.failures[-1][:MAX_REASON]}"
@@ -89,20 +92,24 @@ def conclude_without_verdict(test: Gauntlet, status: GauntletStatus, note: str) 
     return ConcludeGauntlet(test.spec.gauntlet, str(status), Evidence(kind="gauntlet", note=note))
 
 
-def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
+def _describe_lost_player(state: State, test: Gauntlet) -> str:
+    """Name the player whose file is lost, or return "". A match waits for a lost champion, which raises an alert."""
     spec = test.spec
     opponent = participant_model_digest(spec.opponent)
+    if is_artifact_lost(state, spec.candidate):
+        return "the candidate's model file is no longer available on any node"
+    if opponent not in ("", queries.champion_digest(state, spec.config)) and is_artifact_lost(state, opponent):
+        return "the opponent's model file is no longer available on any node"
+    return ""
+
+
+def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
+    spec = test.spec
     items = match_evaluations(state, spec.gauntlet)
     tolerated = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
     failed = [item for item in items if item.status is WorkStatus.FAILED or _has_cancelled_evaluation(item)]
-    note = ""
-    if is_artifact_lost(state, spec.candidate):
-        note = "the candidate's model file is no longer available on any node"
-    elif opponent not in ("", queries.champion_digest(state, spec.config)) and not is_available(state, opponent):
-        note = "the opponent's model file is no longer available on any node"
-    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else tolerated):
+    if len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else tolerated):
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
-    if note:
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - total_games(test.tally)
     priority = None if urgent else rating_game_priority(config)

@@ -59,11 +59,25 @@ def advance_match_plans(state: State) -> list[Command]:
     """Advance each running plan, and cancel the unfinished evaluations of plans that have ended."""
     commands: list[Command] = []
     for match_plan in state.plans.values():
-        config = state.config(match_plan.spec.config)
-        if match_plan.status is PlanStatus.RUNNING and config is not None:
-            commands += _advance_plan(state, config, match_plan)
+        if match_plan.status is not PlanStatus.RUNNING:
+            continue
+        if reason := _interruption_reason(state, match_plan):
+            commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
+        else:
+            commands += _advance_plan(state, state.configs()[match_plan.spec.config], match_plan)
     obsolete = obsolete_evaluations(state, state.plans)
     return [*commands, *(CancelWork(item.work, f"the match plan has ended: {plan.status}") for item, plan in obsolete)]
+
+
+def _interruption_reason(state: State, plan: Plan) -> str:
+    """Explain why the settings with which a plan started no longer exist, or return "" if they do."""
+    key = plan.spec.config
+    branch = state.branches.get(key)
+    if state.config(key) is None:
+        return f"branch {key} has ended ({branch.status})" if branch else f"config {key} does not exist"
+    if branch is not None and (branch.since > plan.seq or branch.started_at_ms > plan.started_at_ms):
+        return f"branch {key} was restarted"
+    return ""
 
 
 def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]:

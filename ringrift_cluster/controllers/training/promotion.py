@@ -54,11 +54,21 @@ def run_gauntlets(state: State) -> list[Command]:
             commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
             commands += _start_gating_match(state, key, config)
+    commands += _supersede_matches_without_config(state)
     for item, test in obsolete_evaluations(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
             commands.append(CancelWork(item.work, f"{GAUNTLET_FINISHED_REASON}: {test.status}"))
     return commands
+
+
+def _supersede_matches_without_config(state: State) -> list[Command]:
+    """End the gating matches that were started or resumed just after their branch had ended."""
+    return [
+        conclude_without_verdict(test, GauntletStatus.SUPERSEDED, f"{key} has ended")
+        for key in sorted(state.index.open_tests.keys() - state.configs().keys())
+        for test in open_gating_matches(state, key, GauntletStatus.RUNNING)
+    ]
 
 
 def open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
