@@ -4,6 +4,8 @@ A placeholder `{name}` resolves to the first of: a work item parameter, the path
 value, or a template default. `{inputs:PREFIX}` is a file that lists the inputs whose names start with PREFIX. An
 argument with `{each:PREFIX}` is repeated for each of those inputs, and omitted if there are none. `{NAME:.EXT}` is the
 path of an input with that file extension, for programs that check the extension. `{{` and `}}` are literal braces.
+
+A new built-in placeholder that names code or a directory must be listed in `placeholder_roles`.
 """
 
 from __future__ import annotations
@@ -122,6 +124,20 @@ def input_placeholders(template: Template) -> tuple[set[str], set[str]]:
     single = {_strip_placeholder_modifiers(name) for name in names if not name.startswith("each:")}
     listed = {_strip_placeholder_modifiers(name) for name in names if name.startswith("each:")}
     return single, listed | {*input_list_prefixes(template)}
+
+
+def value_sources(text: str) -> list[str]:
+    """Return the names of the values that a text uses. A list of inputs is returned as `PREFIX*`."""
+    sources = []
+    for placeholder in filter(None, _BRACES.findall(text)):
+        name = _strip_placeholder_modifiers(placeholder).removeprefix("inputs:")
+        sources.append(f"{name}*" if placeholder.startswith(("each:", "inputs:")) else name)
+    return sources
+
+
+def leading_placeholder(text: str) -> str:
+    """Return the placeholders at the start of a text, with their braces. Any of them may be empty when rendered."""
+    return "".join(re.findall(r"^(?:\{[^{}]+\})+", text))
 
 
 def listed_inputs(inputs: Collection[str], prefix: str) -> list[str]:

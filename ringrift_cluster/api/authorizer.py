@@ -20,11 +20,12 @@ from typing import Any, Protocol
 
 from msgspec import Struct, structs
 
+from ringrift_cluster.api.code_selection import UnknownTemplateError, find_code_selection
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
-from statemachine.commands import Command, Once, Signed
+from statemachine.commands import Command, Effect, Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -55,6 +56,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, RetryWork
+from statemachine.errors import Code
 from statemachine.replica import Replica
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.tokens import Token
@@ -253,8 +255,8 @@ class Authorizer:
     def authorize_command(self, caller: Caller, command: Command) -> Command:
         """Authorize a command and return the form to propose. Operator commands are signed with the token's name.
 
-        Raises Problem `forbidden` if the token lacks the required scope, or if the command reports for a node other
-        than the token's.
+        Raises Problem `forbidden` if the token lacks the required scope, if the command chooses code and the token is
+        not an administrator's, or if the command reports for a node other than the token's.
         """
         if not caller.name:
             return command
@@ -272,6 +274,8 @@ class Authorizer:
             raise self._forbidden_error(f"token {caller.name!r} cannot record an action as {effect.by!r}")
         if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
             raise self._forbidden_error(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
+        if required_scope is Scope.SUBMIT and caller.scope is not Scope.ADMIN:
+            self._refuse_code_selection(caller, effect)
         if caller.peer:
             for peer in self._reporting_nodes(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway(caller.peer, peer):
@@ -283,6 +287,19 @@ class Authorizer:
         if is_operator_command and not isinstance(command, Signed):
             return Signed(caller.name, command)
         return command
+
+    def _refuse_code_selection(self, caller: Caller, effect: Effect) -> None:
+        """Raise Problem if a command chooses which code runs, or if this node cannot tell."""
+        try:
+            selection = find_code_selection(self._require_cluster_state(), effect)
+        except UnknownTemplateError as error:
+            message = f"the setting template/{error} does not exist on this node; check the name, or retry if it is new"
+            raise Problem(Code.NOT_FOUND, message) from None
+        if selection:
+            raise self._forbidden_error(
+                f"token {caller.name!r} has scope {caller.scope}, but choosing which code runs requires scope "
+                f"{Scope.ADMIN}: {selection}; change the request, or ask an administrator to send it"
+            )
 
     def _forbidden_error(self, message: str) -> Problem:
         self.refused["forbidden"] += 1

@@ -1,0 +1,256 @@
+"""Finds the parts of a command that choose which code runs, which only an administrator may do.
+
+The check applies to commands instead of requests, so it covers every route, `POST /propose` and forwarded requests. A
+command from which a controller later builds work items is checked with the values that those items will have.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from executors.engines import heuristic_weights, player_options, version_players
+from executors.engines import modes as engine_modes
+from executors.jobs import templates
+from executors.jobs.placeholder_roles import NODE_CODE, Role, placeholder_roles
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
+from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
+from statemachine.commands import Effect
+from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.models import ReproduceModel
+from statemachine.commands.plans import StartPlan, StartPlan2
+from statemachine.commands.searches import StartSearch, StartSearch2
+from statemachine.commands.work import AddWork, AddWork2, RetryWork
+from statemachine.models.lineage import find_producers
+from statemachine.models.registry import participant_model_digest
+from statemachine.schema.work import Work
+from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.state import State
+from statemachine.types import Input, Take
+from statemachine.work import chains
+from statemachine.work.project_versions import PROJECT
+
+_NUMBER = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+_PLAIN_WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9._,:=@/+-]*")
+_OPTION = re.compile(r"-[^0-9.]")
+#: Matches a path that leaves the job's directory, also within a list or in JSON, where a backslash could hide it.
+_OUTSIDE_PATH = re.compile(r"""(?:^|[\s=,;"'@])(?:/(?!\s)|~)|:/(?!/)|file:/|(?<![\w.])\.\.(?![\w.])|\\""")
+#: The inputs that the pipeline itself passes to its stages. A template reads them as data, wherever it names them.
+_DATA_INPUT = re.compile(r"a|b|model|weights|init|state|(?:games|data)(?:-.*)?")
+#: The parameters that can replace a stage's template with one that supports the engine.
+_ENGINE_NAMES = frozenset({"engine", "engine_mode"})
+
+_ROLE_DESCRIPTIONS = {
+    Role.ARGUMENT: "would add an option to the command line",
+    Role.SHELL_TEXT: "is parsed by a shell, so it must be a single word without shell syntax",
+    Role.SETUP: "is part of the environment, of source code or of a launcher's arguments, so it must be a number",
+    Role.PROGRAM: "selects a program, a command line or a directory of the job",
+}
+
+
+class UnknownTemplateError(Exception):
+    """A work item cannot be checked, because this node does not have its template. The argument is the name."""
+
+
+def find_code_selection(state: State, command: Effect) -> str:
+    """Describe how a command chooses code, or return an empty string. Raises UnknownTemplateError."""
+    return next(_command_selections(state, command), "")
+
+
+def _command_selections(state: State, command: Effect) -> Iterator[str]:
+    match command:
+        case AddWork():
+            yield from _item_selections(state, command)
+        case StartSearch(evaluation=AddWork() as evaluation):
+            yield from _search_selections(state, command, evaluation)
+        case StartPlan():
+            options = command.options if isinstance(command, StartPlan2) else {}
+            yield from _player_selections(state, command.config, command.plan, command.players, options)
+        case StartGauntlet():
+            players = (command.candidate, command.opponent, *command.baselines)
+            yield from _player_selections(state, command.config, command.gauntlet, players, {})
+        case RetryWork() if (item := state.work.get(command.work)) is not None:
+            # The state does not record who added an item, and earlier releases accepted any value from any token.
+            yield from _repeat_selections(state, item, item.reproduces.version if item.reproduces else "")
+        case ReproduceModel() if (model := state.models.get(command.model)) is not None:
+            for item, job in find_producers(state, model):
+                renamed_item = replace(item, spec=replace(item.spec, work=command.work))
+                yield from _repeat_selections(state, renamed_item, job.version or "")
+
+
+def _repeat_selections(state: State, item: Work, version: str) -> Iterator[str]:
+    """Check a stored item that would run again, with the code version `version` unless that is empty."""
+    if version:
+        yield from _version_selections(state, item.spec.config, version)
+    yield from _item_selections(state, item.spec, takes=item.takes or ())
+
+
+def _search_selections(state: State, search: StartSearch, evaluation: AddWork) -> Iterator[str]:
+    names = search.names if isinstance(search, StartSearch2) and search.names else [one.name for one in search.space]
+    varied: dict[str, Sequence[str]] = {
+        name: dimension.choices for name, dimension in zip(names, search.space, strict=False)
+    }
+    for name in _possible_templates(state, evaluation, has_engine_dimension=bool(varied.keys() & _ENGINE_NAMES)):
+        template = state.template(name)
+        params = rename_obsolete_params(template, evaluation.params)
+        item = replace(evaluation, work=search.search, template=name, params=params)
+        yield from _item_selections(state, item)
+        for dimension, choices in varied.items():
+            for parameter in {dimension, *rename_obsolete_params(template, {dimension: ""})}:
+                # The optimizer chooses the value of a numeric dimension, so no value of the operator's can excuse it.
+                for value in choices or (None,):
+                    yield from _parameter_selections(state, item, template, parameter, value)
+
+
+def _possible_templates(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:
+    """Return the templates that a search's items may get. An item without one gets a stage's, or its engine's."""
+    config = state.config(evaluation.config)
+    stage = config.stages.get(evaluation.work_type) if config is not None else None
+    if evaluation.template or stage is None or not stage.template:
+        return [evaluation.template]
+    if not (has_engine_dimension or evaluation.params.keys() & _ENGINE_NAMES):
+        return [stage.template]
+    return [stage.template, *(name for name, one in state.templates().items() if engine_modes.find_program(one.argv))]
+
+
+def _player_selections(
+    state: State, key: str, name: str, players: Sequence[str], options: Mapping[str, Mapping[str, str]]
+) -> Iterator[str]:
+    """Check the values that the evaluations of a gating match, a tournament or an A/B test get for each player."""
+    config = state.config(key)
+    template = config.gate.stage.template if config is not None else ""
+    template = template if state.template(template) is not None else ""  # External workers play the games.
+    for player in players:
+        base, digest = player_options.without_options(player), participant_model_digest(player)
+        values = {"participant_": player} | ({} if digest else {"": base})
+        if player in options:
+            values["options_"] = player_options.encode_options(options[player])
+        params = {f"{prefix}{side}": value for prefix, value in values.items() for side in "ab"}
+        if (engine := base.partition("@")[2]) and (config is None or engine != config.gate.harness):
+            params["engine"] = engine
+        inputs = tuple(Input(side, digest) for side in "ab" if digest)
+        item = AddWork(name, "evaluation", key, template=template, params=params, inputs=inputs)
+        yield from _item_selections(state, item)
+
+
+def _item_selections(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
+    template = state.template(item.template)
+    if item.template and template is None:
+        # This replica may lag behind the leader, which would accept the item.
+        raise UnknownTemplateError(item.template)
+    for name, value in item.params.items():
+        yield from _parameter_selections(state, item, template, name, value)
+    for source in item.inputs:
+        artifact = state.artifacts.get(source.digest)
+        if artifact is not None and artifact.kind == PROJECT:
+            yield f"the input {source.name!r} is the code of a project"
+    takes = item.takes if isinstance(item, AddWork2) else takes
+    if item.inputs or takes:
+        yield from _input_selections(template, [source.name for source in item.inputs], takes)
+    if template is not None:
+        yield from _identity_selections(state, item, template)
+
+
+def _role_of(template: Template | None, name: str) -> Role | None:
+    """Return the role of the parameter or input with this name, or None if the template does not use it."""
+    if template is None:
+        return Role.PROGRAM if name in NODE_CODE else None
+    roles = placeholder_roles(template)
+    listed = (role for key, role in roles.items() if key.endswith("*") and name.startswith(key[:-1]))
+    return max(filter(None, (roles.get(name), *listed)), default=None)
+
+
+def _parameter_selections(
+    state: State, item: AddWork, template: Template | None, name: str, value: str | None
+) -> Iterator[str]:
+    """Check one parameter. A value of None stands for any number."""
+    if value and name in ("participant_a", "participant_b"):
+        prefix = version_players.build_prefix(value) or version_players.version_prefix(value)
+        if prefix:
+            yield from _version_selections(state, item.config, prefix)
+    if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:
+        yield f"the parameter {name!r} uploads a file, which another job could load as code"
+    role = _role_of(template, name)
+    if role is None:
+        return
+    problem = _value_problem(role, "0" if value is None else value)
+    if problem and (value is None or not _is_operator_value(state, item, template, name, value)):
+        yield f"the parameter {name!r} {problem}"
+
+
+def _value_problem(role: Role, value: str) -> str:
+    """Describe how a value in this role could choose code, or return an empty string."""
+    if role is not Role.PROGRAM and _NUMBER.fullmatch(value):
+        return ""
+    if role >= Role.SETUP or (role is Role.SHELL_TEXT and not _PLAIN_WORD.fullmatch(value)):
+        return _ROLE_DESCRIPTIONS[role]
+    if role is Role.ARGUMENT and _OPTION.match(value):
+        return _ROLE_DESCRIPTIONS[role]
+    # A program may run or unpickle any file that an argument names.
+    return "contains a backslash, or a path outside the job's directory" if _OUTSIDE_PATH.search(value) else ""
+
+
+def _is_operator_value(state: State, item: AddWork, template: Template | None, name: str, value: str) -> bool:
+    """Return whether an administrator has set this value, as the template's default or in the item's config."""
+    # A node replaces the defaults of its own placeholders, for example with the interpreter of a build.
+    if template is not None and name not in NODE_CODE and template.defaults.get(name) == value:
+        return True
+    config = state.config(item.config)
+    if config is None:
+        return False
+    schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
+    return any(
+        params.get(name) == value
+        for kind, stage in config.stages.items()
+        if stage.template == item.template
+        for params in (stage.params, *schedules.get(kind, {}).values())
+    )
+
+
+def _input_selections(template: Template | None, names: Iterable[str], takes: Sequence[Take]) -> Iterator[str]:
+    """Check the names of an item's inputs. An input replaces the placeholder with its name."""
+    placeholders = [key.removesuffix("*") for key in placeholder_roles(template)] if template is not None else []
+    names = list(names)
+    for take in takes:
+        names.append(take.name)
+        if take.output.startswith(chains.ALL):
+            # The names of these inputs continue with a number and a file name, which are not known yet.
+            names += [name for name in placeholders if re.match(rf"{re.escape(take.name)}[0-9]", name)]
+    for name in names:
+        role = _role_of(template, name)
+        if role is Role.PROGRAM or (role is Role.SETUP and not _DATA_INPUT.fullmatch(name)):
+            yield f"the input {name!r} {_ROLE_DESCRIPTIONS[role]}"
+
+
+def _identity_selections(state: State, item: AddWork, template: Template) -> Iterator[str]:
+    """Check the built-in placeholders whose values come from the item's ID and config."""
+    roles = placeholder_roles(template)
+    for role in filter(None, map(roles.get, ("work", "job"))):
+        # An ID contains no shell syntax, and templates often pass it in a variable as the name of a run.
+        if problem := _value_problem(Role.SHELL_TEXT if role is Role.SETUP else role, item.work):
+            yield f"the ID {item.work!r} {problem}"
+    values = {"config": item.config, **templates.parse_config_key(item.config)} if item.config else {}
+    for name, value in values.items():
+        problem = _value_problem(roles[name], value) if name in roles else ""
+        if problem and state.config(item.config) is None:
+            yield f"the config {item.config!r} has no settings, and {{{name}}} {problem}"
+
+
+def _version_selections(state: State, config: str, prefix: str) -> Iterator[str]:
+    """Check that a digest prefix matches only code versions that the config's jobs run anyway."""
+    branch = state.branches.get(config)
+
+    def current_version(project: ProjectVersions) -> str:
+        return branch.spec.version if branch is not None and project.find(branch.spec.version) else project.selected
+
+    matches = [
+        version.digest == current_version(project)
+        for project in state.projects().values()
+        for version in project.versions
+        if version.digest.startswith(prefix)
+    ]
+    if not matches or not all(matches):
+        yield f"the code version {prefix[:12]} is not the selected version"
