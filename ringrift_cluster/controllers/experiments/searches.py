@@ -6,7 +6,8 @@ returns its output in its metrics, so the cluster state holds everything needed 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -50,6 +51,8 @@ WEIGHTS = "{weights}"
 SCORE = "score"
 #: Maximum length, in characters, of the reason why a search or an evaluation ended.
 MAX_REASON = 256
+#: The forms in which the optimizer writes the value of a numeric dimension.
+_CANDIDATE_NUMBER = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:e[-+]?[0-9]+)?")
 
 
 def run_searches(state: State) -> list[Command]:
@@ -207,11 +210,26 @@ def _next_generation(state: State, progress: Search) -> list[Command]:
         return [
             _end_search_command(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")
         ]
+    if error_text := _candidates_error(search, optimizer_output.candidates):
+        return [_end_search_command(progress, SearchStatus.FAILED, f"invalid optimizer output of {name}: {error_text}")]
     if optimizer_output.over:
         return _finish_search(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
     return [
         BeginGeneration(search.search, progress.generation + 1, optimizer_output.candidates, optimizer_output.optimizer)
     ]
+
+
+def _candidates_error(search: StartSearch, candidates: Sequence[Sequence[str]]) -> str:
+    """Describe the first value that is not of its dimension's kind, or return an empty string.
+
+    The values come from a node and become parameters of jobs on other nodes, where they must not choose code.
+    """
+    for candidate in candidates:
+        for dimension, value in zip(search.space, candidate, strict=False):
+            if not (value in dimension.choices if dimension.choices else _CANDIDATE_NUMBER.fullmatch(value)):
+                expected = "one of its choices" if dimension.choices else "a number"
+                return f"parameter {dimension.name!r} is {value[:40]!r}; expected {expected}"
+    return ""
 
 
 def search_outcome(progress: Search) -> tuple[SearchStatus, str] | None:

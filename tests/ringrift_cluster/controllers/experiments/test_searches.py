@@ -14,7 +14,12 @@ import pytest
 from cmaes import CatCMAwM
 from msgspec.structs import replace
 
-from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
+from executors.jobs.search_messages import (
+    CandidatesRequest,
+    CandidatesResponse,
+    decode_message_chunks,
+    encode_message_chunks,
+)
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE, run_searches
 from statemachine import snapshot_format
@@ -242,3 +247,15 @@ def test_candidates_may_be_evaluated_outside():
 def test_the_failure_value_is_not_a_number():
     with pytest.raises(ValueError):
         float(FAILED)
+
+
+@pytest.mark.parametrize("candidate", [("1; true", "fast"), ("--other", "fast"), ("0.5", "/bin/true")])
+def test_values_outside_the_search_space_never_become_parameters(candidate: tuple[str, str]):
+    class Misreporting(Searching):
+        def result(self, job: Job) -> CompleteJob:
+            response = CandidatesResponse((candidate,), "state", False)
+            return CompleteJob(job.job, job.fence, {"candidates": 1}, encode_message_chunks(response))
+
+    searching = Misreporting(sphere, space=(Dimension("x0", "0", "1"), Dimension("x1", choices=("fast", "slow"))))
+    assert (searching.run().status, searching.search.generation) == ("failed", 0)
+    assert not any(item.spec.template == "probe" for item in searching.state.work.values())
