@@ -111,6 +111,8 @@ def _mark_token_if_expired(token: Token, state: State, silence_ms: int) -> Token
 
     `silence_ms` is the time without a leader, during which the cluster clock does not advance.
     """
+    if token.bought_with:
+        return token  # Its deadline applies only if its node has not registered, which the state machine decides.
     if not token.ended and 0 < token.expires_at_ms <= state.now_ms + silence_ms:
         return structs.replace(token, ended="expired")
     return token

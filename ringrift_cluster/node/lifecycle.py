@@ -19,10 +19,11 @@ import httpx
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.config.members import OWN_TOKEN_FILE
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.node.role import LearnerReplica, NodeRole, voters_to_follow
 from ringrift_cluster.replication.follower_replica import FollowerReplica
-from statemachine.cluster.tokens import NODE_EXPIRED
+from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
 log = logging.getLogger("ringrift.node")
 
@@ -210,6 +211,14 @@ def check_follower(
     if status.halted and NODE_EXPIRED in status.halted and config.join_token is not None:
         # The node was removed during a network partition. It obtains a new token when it starts.
         shutdown.begin(ShutdownRequest("removed_while_unreachable", stop_jobs=False, restart=True))
+    elif status.halted and NODE_NOT_REGISTERED in status.halted and config.join_token is not None:
+        # A permanent node uses its join token only if it has no token of its own.
+        try:
+            (config.data_dir / OWN_TOKEN_FILE).unlink(missing_ok=True)
+        except OSError as error:
+            shutdown.halt(f"{status.halted}; the node cannot delete its old token: {error}")
+        else:
+            shutdown.begin(ShutdownRequest("registered_too_late", stop_jobs=False, restart=True))
     elif status.halted:
         shutdown.halt(status.halted)
     elif learner_log.is_voter:

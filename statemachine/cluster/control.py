@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from statemachine.accounting import prices
+from statemachine.cluster import tokens
 from statemachine.commands import Command, Once, command_wire_name, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
 from statemachine.errors import Code, Done, Refused
@@ -155,6 +156,8 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
         txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
         if cluster.feature_level < prices.LEVEL <= cmd.level:
             prices.start_histories(txn)
+        if cluster.feature_level < tokens.REGISTRATION_LEVEL <= cmd.level:
+            tokens.start_registration_deadlines(txn)
     return cmd.level
 
 

@@ -1,6 +1,6 @@
 """State transitions of API tokens.
 
-    valid -> ended      the token was revoked or expired, or its node was removed
+    valid -> ended      the token was revoked or expired, or its node was removed or did not register in time
     ended -> deleted    after the retention period; until then, requests are rejected with the reason
 
 The state contains only the SHA-256 digest of a secret. Secrets are 256 random bits, so the hash needs no salt.
@@ -29,6 +29,14 @@ ROOT = "root"
 NODE_EXPIRED = "its ephemeral node was unreachable and has been removed"
 #: Why the token of an ephemeral node ends when the node leaves.
 NODE_LEFT = "its node left the cluster"
+#: Why a token from a join token ends if its node never registers. The node may then join again.
+NODE_NOT_REGISTERED = "its node did not register in time"
+#: From this feature level on, a token from a join token ends unless its node registers in time.
+REGISTRATION_LEVEL = 5
+#: The time from obtaining a token to registering, in which a node must also download the cluster state.
+REGISTRATION_MS = 15 * 60_000
+#: From this feature level on, the tokens of a removed node end in the order of their names instead of in table order.
+SORTED_REVOCATION_LEVEL = 5
 #: The permissions that each scope grants.
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),
@@ -74,7 +82,9 @@ def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
         if (existing.scope, existing.sha256, existing.peer, existing.uses, existing.bought_with) != requested:
             raise Refused(Code.CONFLICT, f"token {row.name!r} already exists; revoke it first, or choose another name")
         return {"name": existing.name, "expires_at_ms": existing.expires_at_ms}
-    if row.sha256 in txn.state.index.tokens:
+    # A node that crashed before it stored its token sends the same secret again, however late it restarts.
+    is_resumed = existing is not None and (existing.ended, existing.sha256) == (NODE_NOT_REGISTERED, row.sha256)
+    if row.sha256 in txn.state.index.tokens and not (is_resumed and row.bought_with):
         raise Refused(Code.CONFLICT, f"token {row.name!r} has the same secret as another token; generate a new secret")
     if len(txn.tokens) >= txn.state.limits.tokens and not _delete_oldest_ephemeral_token(txn):
         raise Refused(Code.LIMIT, f"too many tokens ({len(txn.tokens)}); revoke some, or raise limits.tokens")
@@ -121,7 +131,8 @@ def _is_issued_by(node_token: Token, join_token: Token) -> bool:
 def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     """Exchange one use of a join token for a node token. Repeating the command does not consume another use.
 
-    Reclaiming the ID of an ephemeral node that joined with the same token does not consume a use either.
+    Reclaiming an ID that was obtained with the same token does not consume a use either, if its node was ephemeral or
+    never registered.
     """
     join_token = txn.tokens.require(cmd.join)
     if join_token.scope is not Scope.JOIN or join_token.ended:
@@ -145,10 +156,13 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     is_voter = any(voter.node == cmd.peer for voter in txn.state.voters.voters)
     if is_voter or (peer is not None and peer.role == "voter"):
         raise Refused(Code.CONFLICT, f"{cmd.peer!r} is a voter and cannot use a join token; choose another node ID")
-    row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join)
+    deadline_ms = txn.now_ms + REGISTRATION_MS if txn.cluster.feature_level >= REGISTRATION_LEVEL else 0
+    row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, deadline_ms, cmd.peer, bought_with=cmd.join)
     if node_token is not None and reclaims:
         _release_ephemeral_id(txn, node_token)
-        return _store_token(txn, replace(row, ephemeral=True))
+        # A node that never registered may be permanent, and then nobody may reclaim its ID once it runs.
+        ephemeral = join_token.ephemeral if node_token.ended == NODE_NOT_REGISTERED else True
+        return _store_token(txn, replace(row, ephemeral=ephemeral))
     _refuse_foreign_id(txn, join_token, cmd.peer)
     if join_token.uses and join_token.used >= join_token.uses:
         raise Refused(
@@ -164,7 +178,7 @@ def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
     peer = txn.peers.get(node_token.peer)
     # A node is listed as alive only some time after it has received its token.
     is_starting = not node_token.ended and txn.now_ms < node_token.created_at_ms + txn.state.timing.dead_after_ms
-    has_run = peer is not None and peer.heard_at_ms >= node_token.created_at_ms
+    has_run = _has_registered(txn, node_token)
     if (peer is not None and peer.status is not PeerStatus.DEAD) or (is_starting and not has_run):
         raise Refused(
             Code.INELIGIBLE,
@@ -172,6 +186,22 @@ def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
         )
     if not node_token.ended:
         _invalidate_token(txn, node_token, "another machine reclaimed the node ID")
+
+
+def _has_registered(txn: Txn, node_token: Token) -> bool:
+    """Return whether the token's node is listed and has reported since the token was created."""
+    peer = txn.peers.get(node_token.peer)
+    return peer is not None and peer.heard_at_ms >= node_token.created_at_ms
+
+
+def start_registration_deadlines(txn: Txn) -> None:
+    """Give a deadline to the tokens of ephemeral nodes that never registered below `REGISTRATION_LEVEL`.
+
+    Other tokens are left alone: a permanent node is no longer listed after a long outage, but may still return.
+    """
+    for name, token in sorted(txn.state.tokens.items()):
+        if token.bought_with and token.ephemeral and not token.ended and not _has_registered(txn, token):
+            txn.tokens.change(name, expires_at_ms=txn.now_ms + REGISTRATION_MS)
 
 
 def _refuse_foreign_id(txn: Txn, join_token: Token, node: str) -> None:
@@ -204,9 +234,9 @@ def end_ephemeral_token(txn: Txn, peer: str, reason: str) -> None:
 
 def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:
     """Revoke all tokens of a node."""
-    for name, token in txn.state.tokens.items():
-        if token.peer == peer and not token.ended:
-            _invalidate_token(txn, txn.tokens.require(name), reason)
+    names = [name for name, token in txn.state.tokens.items() if token.peer == peer and not token.ended]
+    for name in sorted(names) if txn.cluster.feature_level >= SORTED_REVOCATION_LEVEL else names:
+        _invalidate_token(txn, txn.tokens.require(name), reason)
 
 
 def _invalidate_token(txn: Txn, row: Token, reason: str) -> None:
@@ -215,8 +245,17 @@ def _invalidate_token(txn: Txn, row: Token, reason: str) -> None:
 
 
 def handle_token_deadline(txn: Txn, row: Token) -> None:
-    """Expire a valid token, or delete an invalid token at the end of its retention period."""
+    """Expire a valid token, or delete an invalid token at the end of its retention period.
+
+    The deadline of a token from a join token is the time by which its node must have registered.
+    """
     if row.ended:
         txn.tokens.delete(row.name)
-    else:
+    elif not row.bought_with:
         _invalidate_token(txn, row, "expired")
+    elif _has_registered(txn, row):
+        txn.tokens.change(row.name, expires_at_ms=0)
+    else:
+        _invalidate_token(txn, row, NODE_NOT_REGISTERED)
+        # The node may try again without another use of its join token, and a full table may evict the row.
+        txn.tokens.change(row.name, ephemeral=True)

@@ -15,9 +15,9 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer, node_authorization_header
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.cluster.tokens import GRANTS
+from statemachine.cluster.tokens import GRANTS, REGISTRATION_MS
 from statemachine.commands.cluster import PauseCluster
-from statemachine.commands.tokens import CreateToken, RevokeToken
+from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork
 from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed, sha
@@ -246,3 +246,14 @@ async def test_refusals_are_counted_each_and_logged_once_a_second(
     text = (await door.get("/metrics", headers=bearer("read"))).text
     for reason, count in {"missing": 2, "unknown": 2, "over": 1, "scope": 1, "forbidden": 1}.items():
         assert f'ringrift_auth_refused_total{{reason="{reason}"}} {count}.0' in text
+
+
+@pytest.mark.usefixtures("newest", "guarded")
+def test_a_registration_deadline_never_passes_without_a_leader(replica: MemoryReplica) -> None:
+    replica.run(RedeemToken("join", "gpu-1", sha("own-secret")))
+    silent_s = 0.0
+    follower = Authorizer(None, replica, lambda: silent_s)
+    replica.pretend(contact_age_ms=10**9)
+    silent_s = 2 * REGISTRATION_MS / 1000
+    request = SimpleNamespace(headers={b"authorization": b"Bearer own-secret"}, scope={})
+    assert follower.authenticate(request, Scope.NODE, "POST /heartbeat").peer == "gpu-1"

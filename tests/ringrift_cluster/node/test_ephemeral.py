@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import signal
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from ringrift_cluster.api.context import ShutdownRequest
+from ringrift_cluster.config.members import OWN_TOKEN_FILE
 from ringrift_cluster.node.lifecycle import EXIT_HALTED, NodeShutdown, check_follower
-from statemachine.cluster.tokens import NODE_EXPIRED
+from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
 
 @pytest.fixture
@@ -42,3 +44,26 @@ def test_a_node_joins_again_after_a_partition_but_not_after_a_revocation(
     replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
     check_follower(config, shutdown, replica, replica, "")
     assert (shutdown.restarts, shutdown.exit_code, shutdown.deadline_s) == (restarts, code, None)
+
+
+@pytest.mark.parametrize(
+    ("reason", "join_token", "joins_again"),
+    [(NODE_NOT_REGISTERED, "secret", True), (NODE_NOT_REGISTERED, None, False), ("revoked", "secret", False)],
+)
+def test_a_node_discards_its_token_only_if_it_registered_too_late_and_can_join_again(
+    shutdown: NodeShutdown, tmp_path: Path, reason: str, join_token: str | None, joins_again: bool
+):
+    (tmp_path / OWN_TOKEN_FILE).write_text("old")
+    config: Any = SimpleNamespace(node_id="box", join_token=join_token, data_dir=tmp_path)
+    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
+    check_follower(config, shutdown, replica, replica, "")
+    assert (shutdown.restarts, shutdown.exit_code) == (joins_again, 0 if joins_again else EXIT_HALTED)
+    assert (tmp_path / OWN_TOKEN_FILE).exists() != joins_again
+
+
+def test_a_node_that_cannot_discard_its_token_halts_instead_of_restarting(shutdown: NodeShutdown, tmp_path: Path):
+    (tmp_path / OWN_TOKEN_FILE).mkdir()
+    config: Any = SimpleNamespace(node_id="box", join_token="secret", data_dir=tmp_path)
+    replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=NODE_NOT_REGISTERED))
+    check_follower(config, shutdown, replica, replica, "")
+    assert (shutdown.restarts, shutdown.exit_code) == (False, EXIT_HALTED)

@@ -1,0 +1,169 @@
+"""A token from a join token ends unless its node registers, wherever the node's life cycle is interrupted."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import astuple
+
+from statemachine import settings as st
+from statemachine.cluster.tokens import NODE_NOT_REGISTERED, REGISTRATION_LEVEL, REGISTRATION_MS
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
+from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RedeemToken, RevokeToken
+from statemachine.errors import Code
+from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
+from statemachine.types import Scope, VoterInfo
+from tests.support.state_machine import Cluster, Step, digest_of, given, node, setting
+
+DEAD_MS = st.Timing().dead_after_ms + 2_000
+SHORT_RETENTION = setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
+JOIN_VALUE = CreateEphemeralJoinToken("value", digest_of("value"), uses=1)
+JOIN_TOKEN = CreateToken("value", Scope.JOIN, digest_of("value"), uses=1)
+PERMANENT_JOIN = node("pod", feature_level=REGISTRATION_LEVEL)
+EPHEMERAL_JOIN = JoinEphemeralPeer(*astuple(PERMANENT_JOIN))
+either_join_token = pytest.mark.parametrize("join_token", [JOIN_VALUE, JOIN_TOKEN], ids=["ephemeral", "ordinary"])
+
+
+def redeem(secret: str = "first", peer: str = "pod") -> RedeemToken:
+    return RedeemToken("value", peer, digest_of(secret))
+
+
+def redeemed(join_token: Step, level: int = REGISTRATION_LEVEL) -> Cluster:
+    return given(RaiseFeatureLevel(level), SHORT_RETENTION, join_token, redeem())
+
+
+#: The life of an ephemeral node and of its successors with the same ID. A number is a time to wait.
+LIFE_CYCLE: list[Step | int] = [
+    redeem(),
+    DEAD_MS,
+    redeem("second"),
+    EPHEMERAL_JOIN,
+    LeavePeer("pod", 1),
+    2_000,
+    redeem("third"),
+    EPHEMERAL_JOIN,
+    DEAD_MS,
+    redeem("fourth"),
+    RemovePeer("pod"),
+]
+
+
+@pytest.mark.parametrize("steps", range(len(LIFE_CYCLE) + 1))
+def test_no_token_is_left_after_an_interruption_at_any_step(steps: int):
+    cluster = redeemed(JOIN_VALUE)
+    for step in LIFE_CYCLE[:steps]:
+        cluster.after(step) if isinstance(step, int) else cluster.do(step)
+    cluster.do(RevokeToken("value"))
+    twin = cluster.restored()
+    for replica in (cluster, twin):
+        replica.after(max(REGISTRATION_MS, DEAD_MS + EPHEMERAL_RETENTION_MS) + 64_000)
+        assert (replica.state.tokens, replica.state.peers) == ({}, {})
+    assert twin.machine.chain == cluster.machine.chain
+
+
+@either_join_token
+def test_a_token_ends_on_time_although_the_request_is_repeated(join_token: Step):
+    cluster = redeemed(join_token).after(REGISTRATION_MS - 2_000)
+    cluster.do(redeem())
+    assert not cluster.state.tokens["node:pod"].ended
+    assert cluster.after(2_000).state.tokens["node:pod"].ended == NODE_NOT_REGISTERED
+
+
+def test_a_token_ends_after_its_join_token_has_expired_and_was_deleted():
+    cluster = redeemed(CreateEphemeralJoinToken("value", digest_of("value"), expires_in_ms=45_000)).after(120_000)
+    assert [*cluster.state.tokens] == ["node:pod"]
+    assert cluster.after(REGISTRATION_MS).state.tokens == {}
+
+
+def test_a_token_ends_in_a_cluster_that_was_restored_from_a_backup():
+    cluster = redeemed(JOIN_VALUE).restored()
+    cluster.machine.begin_new_cluster("new", VoterInfo("v", "v:1", "http://v:2"), "restore")
+    assert cluster.new_leader().after(REGISTRATION_MS).state.tokens["node:pod"].ended
+
+
+@pytest.mark.parametrize(("join_token", "join"), [(JOIN_VALUE, EPHEMERAL_JOIN), (JOIN_TOKEN, PERMANENT_JOIN)])
+def test_a_node_that_registers_at_the_last_moment_keeps_its_token(join_token: Step, join: Step):
+    cluster = redeemed(join_token).after(REGISTRATION_MS - 2_000)
+    cluster.do(join)
+    token = cluster.after(4_000).state.tokens["node:pod"]
+    assert (token.ended, token.expires_at_ms) == ("", 0)
+
+
+def test_a_permanent_node_keeps_its_token_through_an_outage_of_any_length():
+    cluster = redeemed(JOIN_TOKEN)
+    cluster.do(PERMANENT_JOIN)
+    cluster.after(2 * REGISTRATION_MS + 4_000)
+    assert "pod" not in cluster.state.peers
+    assert not cluster.state.tokens["node:pod"].ended
+
+
+def test_the_registration_of_an_earlier_node_with_the_same_id_does_not_count():
+    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL), JOIN_TOKEN, PERMANENT_JOIN).after(2_000)
+    cluster.do(redeem())
+    assert cluster.after(REGISTRATION_MS).state.tokens["node:pod"].ended == NODE_NOT_REGISTERED
+
+
+@pytest.mark.parametrize("secret", ["first", "second"])
+def test_a_late_permanent_node_joins_again_without_another_use(secret: str):
+    cluster = redeemed(JOIN_TOKEN).after(REGISTRATION_MS)
+    cluster.refuses(redeem("other", "other-node"), Code.ILLEGAL_TRANSITION, "'value'")
+    cluster.refuses(CreateToken("node:pod", Scope.NODE, digest_of("first"), "pod"), Code.CONFLICT)
+    cluster.do(redeem(secret), PERMANENT_JOIN)
+    cluster.after(REGISTRATION_MS)
+    assert not cluster.state.index.tokens[digest_of(secret)].ended
+    # The node is dead by now, but it is permanent, so its ID is not free.
+    cluster.refuses(redeem("third"), Code.CONFLICT, "'pod'")
+
+
+def test_a_late_node_needs_a_valid_join_token():
+    cluster = redeemed(JOIN_TOKEN).after(REGISTRATION_MS)
+    cluster.do(RevokeToken("value"))
+    cluster.refuses(redeem(), Code.ILLEGAL_TRANSITION, "'value'")
+    cluster.do(CreateToken("value", Scope.JOIN, digest_of("new value"), uses=1), redeem("second"))
+
+
+def test_the_secret_of_a_revoked_token_is_never_valid_again():
+    cluster = redeemed(CreateToken("value", Scope.JOIN, digest_of("value")))
+    cluster.do(RevokeToken("node:pod"))
+    cluster.refuses(redeem(), Code.CONFLICT, "'node:pod'")
+
+
+@pytest.mark.parametrize(
+    "join_token",
+    [CreateEphemeralJoinToken("value", digest_of("value")), CreateToken("value", Scope.JOIN, digest_of("value"))],
+)
+def test_a_crash_loop_does_not_fill_the_token_table(join_token: Step):
+    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL), setting("limits", st.Limits(tokens=3)), join_token)
+    cluster.do(redeem("0", "pod-0"), redeem("1", "pod-1"))
+    cluster.refuses(redeem("2", "pod-2"), Code.LIMIT)
+    cluster.after(REGISTRATION_MS).do(redeem("2", "pod-2"), redeem("3", "pod-3"))
+
+
+def test_below_the_feature_level_a_token_has_no_deadline():
+    token = redeemed(JOIN_VALUE, REGISTRATION_LEVEL - 1).after(REGISTRATION_MS + 2_000).state.tokens["node:pod"]
+    assert (token.ended, token.expires_at_ms) == ("", 0)
+
+
+def test_raising_the_feature_level_ends_only_the_leaked_tokens_of_ephemeral_nodes():
+    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL - 1), CreateEphemeralJoinToken("value", digest_of("value")))
+    cluster.do(redeem("z", "leaked-z"), redeem("a", "leaked-a"), redeem(), EPHEMERAL_JOIN)
+    cluster.do(CreateToken("plain", Scope.JOIN, digest_of("plain")), RedeemToken("plain", "box", digest_of("box")))
+    cluster.do(CreateToken("worker", Scope.NODE, digest_of("worker"), "worker"))
+    restored_before = cluster.restored()
+    cluster.do(RaiseFeatureLevel(REGISTRATION_LEVEL))
+    restored_before.do(RaiseFeatureLevel(REGISTRATION_LEVEL))
+    replicas = [cluster, restored_before, cluster.restored()]
+    for replica in replicas:
+        replica.after(REGISTRATION_MS, beating=["pod"])
+        assert {name for name, token in replica.state.tokens.items() if token.ended} == {
+            "node:leaked-a",
+            "node:leaked-z",
+        }
+    assert len({replica.machine.chain for replica in replicas}) == 1
+
+
+@pytest.mark.parametrize(("level", "order"), [(REGISTRATION_LEVEL - 1, ["z", "a"]), (REGISTRATION_LEVEL, ["a", "z"])])
+def test_the_tokens_of_a_removed_node_end_in_the_order_of_the_feature_level(level: int, order: list[str]):
+    created = (CreateToken(name, Scope.NODE, digest_of(name), "pod") for name in "za")
+    cluster = given(RaiseFeatureLevel(level), *created, PERMANENT_JOIN, LeavePeer("pod", 1), RemovePeer("pod"))
+    assert cluster.events("TokenEnded") == order
