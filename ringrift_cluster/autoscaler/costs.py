@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, machine_name_prefix, may_be_ours
+from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, earlier_name_prefixes, machine_name_prefix, may_be_ours
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.state import State
@@ -76,11 +76,13 @@ def update_rentals(
     now_ms, inventory = state.now_ms, state.machines()
     hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > now_ms - MONTH_MS})
     failures, machines = dict(previous.failures), {}
-    listed_names = (name for name in report.copies if may_be_ours(name, cluster_id))
+    earlier_prefixes = earlier_name_prefixes(state, cluster_id)
+    prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
+    listed_names = (name for name in report.copies if may_be_ours(name, cluster_id, earlier_prefixes))
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:
-            new = _rental_outside_inventory(name, old, now_ms, cluster_id, report)
+            new = _rental_outside_inventory(name, old, now_ms, prefixes, report)
         elif machine.rented is not None:
             old = old or Rental(machine.rented.type, machine.rented.cents, machine.rented.since_ms or now_ms)
             if name not in previous.machines and old.type in report.pilot_types:
@@ -95,16 +97,16 @@ def update_rentals(
             machines[name] = new
             if old is not None and new.node not in (old.node, "awaited"):
                 failures[new.type] = 0 if new.node == "joined" else failures.get(new.type, 0) + 1
-    return Rentals(machines, dict(sorted(hours.items())), failures)
+    return Rentals(machines, dict(sorted(hours.items())), failures, previous.types)
 
 
 def _rental_outside_inventory(
-    name: str, old: Rental | None, now_ms: int, cluster_id: str, report: ProviderReport
+    name: str, old: Rental | None, now_ms: int, prefixes: tuple[str, ...], report: ProviderReport
 ) -> Rental | None:
     """Return the rental record of a machine that is not in the inventory, or None if no record is needed."""
     if old is None:
-        # The machine's price is unknown. If its name lacks this cluster's ID, it may belong to another cluster.
-        return Rental("", _hourly_price("", report) if name.startswith(machine_name_prefix(cluster_id)) else 0, now_ms)
+        # The machine's price is unknown. If its name lacks an ID of this cluster, it may belong to another cluster.
+        return Rental("", _hourly_price("", report) if name.startswith(prefixes) else 0, now_ms)
     if old.gone:
         return old if old.billed_ms > now_ms - DAY_MS else None
     return None if name in report.gone else old

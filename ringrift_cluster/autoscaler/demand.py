@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import cache, partial
 from itertools import islice
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -21,6 +22,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
+from statemachine.work.project_versions import version_for_new_job
 
 #: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
 MAX_EXAMINED_ITEMS = 200
@@ -30,19 +32,44 @@ SELFPLAY_CONTROLLER = "population"
 MAX_LISTED_CONFIGS = 3
 
 
-class WaitingDemand(Struct, frozen=True):
-    """A number of pending items with the same work type and resource needs that are waiting only for a node."""
+class Program(NamedTuple):
+    """What a job runs. `version` is empty if the template does not belong to a project."""
 
     work_type: str
+    template: str
+    version: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.work_type} with template {self.template}{f' at version {self.version[:12]}' * bool(self.version)}"
+        )
+
+
+def _program_of_new_job(state: State, work_type: str, template: str, config: str) -> Program:
+    return Program(work_type, template, version_for_new_job(state, state.template(template), config) or "")
+
+
+class WaitingDemand(Struct, frozen=True):
+    """A number of pending items with the same program and resource needs that are waiting only for a node."""
+
+    program: Program
     needs: Needs
     items: int
+    #: Time since which the oldest of the items has been ready to run.
+    since_ms: int = 0
+
+    @property
+    def work_type(self) -> str:
+        return self.program.work_type
 
 
 def pending_demands(state: State) -> list[WaitingDemand]:
-    """Group the items that are ready to run by work type and resource needs, largest group first."""
+    """Group the items that are ready to run by program and resource needs, largest group first."""
     live, unserved = state.index.live, cache(partial(availability.is_artifact_unavailable, state))
-    counts: Counter[tuple[str, Needs]] = Counter()
-    for work_type, _, group in state.index.groups():
+    counts: Counter[tuple[Program, Needs]] = Counter()
+    since_ms: dict[tuple[Program, Needs], int] = {}
+    program_of = cache(partial(_program_of_new_job, state))
+    for work_type, config, group in state.index.groups():
         last_key = None
         for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
@@ -51,14 +78,15 @@ def pending_demands(state: State) -> list[WaitingDemand]:
             # A rented machine is not known to be on a gang's network, so it would stay idle.
             if input_obstacle(item, unserved) or state.resource_needs(item.spec).nodes > 1:
                 continue
-            last_key = work_type, state.resource_needs(item.spec)
+            last_key = program_of(work_type, item.spec.template, config), state.resource_needs(item.spec)
             counts[last_key] += 1
+            since_ms[last_key] = min(since_ms.get(last_key, state.now_ms), item.ready_at_ms)
             if work_type in EXCLUSIVE_TYPES:
                 break
         else:
             if last_key is not None:
                 counts[last_key] += max(len(group.queue) - MAX_EXAMINED_ITEMS, 0)
-    return [WaitingDemand(work_type, needs, count) for (work_type, needs), count in counts.most_common()]
+    return [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common()]
 
 
 def can_run(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
@@ -73,6 +101,8 @@ class SelfplayDemand:
         self._state = state
         #: The number of jobs without a node, by resource needs. It is infinite if a config has no `ahead_games`.
         self.jobs: dict[Needs, float] = {}
+        #: The programs that the configs run, regardless of the capacity of the nodes. They count no items.
+        self.demands: list[WaitingDemand] = []
         #: The reasons why configs need no more self-play.
         self.limits: list[str] = []
         if not policy.fill_budget:
@@ -113,6 +143,8 @@ class SelfplayDemand:
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 self.jobs[needs] = self.jobs.get(needs, 0) + jobs
+                program = _program_of_new_job(state, "selfplay", config.selfplay.stage.template, key)
+                self.demands.append(WaitingDemand(program, needs, 0))
         self.limits += reasons[:MAX_LISTED_CONFIGS]
 
     def _drop_needs_with_idle_machines(self, rented: Collection[str]) -> None:

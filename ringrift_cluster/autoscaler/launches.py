@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.budget import BudgetChecker, sustainable_rate
 from ringrift_cluster.autoscaler.costs import trial_launches_left
 from ringrift_cluster.autoscaler.demand import SelfplayDemand, WaitingDemand, can_run
+from ringrift_cluster.autoscaler.machine_types import has_trial_left, is_suspended_for
 from ringrift_cluster.autoscaler.offers import PILOTS_LEVEL, MachineOffer
+from ringrift_cluster.autoscaler.trials import Trial
 from statemachine.nodes.rentals import suspended_machine_types
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
@@ -97,6 +99,7 @@ def choose_launches(
     rented: Mapping[str, Rented],
     starting: Mapping[str, Rented],
     rentals: Rentals,
+    trials: Mapping[str, Trial],
 ) -> tuple[tuple[MachineOffer, ...], str]:
     """Return the machines to launch now, and an explanation of what limits their number."""
     summary = (
@@ -111,7 +114,7 @@ def choose_launches(
         else:
             if capacity.shortfall <= 0 and capacity.unrunnable:
                 reasons = [f"no node can run {capacity.unrunnable[0].work_type}"]
-            step = _LaunchStep(state, policy, offers, capacity, rented, starting, rentals)
+            step = _LaunchStep(state, policy, offers, capacity, rented, starting, rentals, trials)
             step.add_for_pending_items()
             step.add_for_selfplay()
             chosen = step.chosen
@@ -147,13 +150,18 @@ class _LaunchStep:
         rented: Mapping[str, Rented],
         starting: Mapping[str, Rented],
         rentals: Rentals,
+        trials: Mapping[str, Trial],
     ) -> None:
         self._state, self._policy, self._capacity = state, policy, capacity
         self._max_machines = min(policy.up_at_once, policy.max_nodes - capacity.node_count)
         self._budget = BudgetChecker(state, policy, rented, rentals)
         self._suspended = suspended_machine_types(rentals)
         self._offers = [offer for offer in offers if not policy.types or offer.type in policy.types]
-        self._trials = {offer.type: trial_launches_left(rentals, offer.type, starting.values()) for offer in offers}
+        self._records, self._trials = rentals.types, trials
+        self._starting = Counter(rental.type for rental in starting.values())
+        self._launches_left = {
+            offer.type: trial_launches_left(rentals, offer.type, starting.values()) for offer in offers
+        }
         self._existing = Counter(rental.type for rental in rented.values())
         # A pilot that was submitted after the last poll has no record yet.
         self._queued = Counter(
@@ -171,12 +179,12 @@ class _LaunchStep:
         """Add the cheapest machines that can run the pending items."""
         count = min(max(self._capacity.shortfall, 1), self._max_machines)
         for demand in self._capacity.unmet_demands:
-            offers = self._suitable_offers(demand.work_type, demand.needs)
+            offers = self._suitable_offers([demand])
             for _ in range(-(-demand.items // self._policy.pending_per_node)):
                 if len(self.chosen) == count:
                     return
                 offer = next(self._within_type_limits(offers), None)
-                if offer is None or not self._add(offer):
+                if offer is None or not self._add(offer, [demand]):
                     break
 
     def add_for_selfplay(self) -> None:
@@ -192,14 +200,15 @@ class _LaunchStep:
     def _add_selfplay_machine(self, needs: Needs) -> bool:
         """Add one machine for self-play with these needs, and return whether that was possible."""
         rate, budget_name = sustainable_rate(self._policy)
-        offers = self._suitable_offers("selfplay", needs)
+        demands = [demand for demand in self._capacity.selfplay.demands if demand.needs == needs]
+        offers = self._suitable_offers(demands)
         jobs = {offer.type: self._capacity.selfplay.capacity(offer.idle_node(), needs) for offer in offers}
         offers = sorted(
             (offer for offer in offers if jobs[offer.type]), key=lambda offer: offer.cents / jobs[offer.type]
         )
         for offer in self._within_type_limits(offers):
             if not offer.cents or self._budget.hour + offer.cents <= rate:
-                if not self._add(offer):
+                if not self._add(offer, demands):
                     return False
                 self.reasons.append("fill_budget is set and self-play can use more nodes")
                 return True
@@ -209,20 +218,27 @@ class _LaunchStep:
             )
         return False
 
-    def _suitable_offers(self, work_type: str, needs: Needs) -> list[MachineOffer]:
-        """Return the types that can run an item, cheapest first."""
+    def _suitable_offers(self, demands: Sequence[WaitingDemand]) -> list[MachineOffer]:
+        """Return the types that can run any of the demands, which differ only in their programs, cheapest first."""
+        work_type, needs = demands[0].work_type, demands[0].needs
         offers = [
             offer
             for offer in self._offers
             if offer.type not in self._suspended and can_run(self._state, offer.idle_node(), work_type, needs)
         ]
+        failing = [offer for offer in offers if not self._unsuspended(offer, demands)]
+        offers = [offer for offer in offers if offer not in failing]
         if not offers:
-            other = "other " if self._suspended else ""
+            other = "other " if self._suspended or failing else ""
             self.reasons.append(f"the provider has no {other}machine type that runs {work_type}")
         if any(not offer.facts.gpus for offer in offers):
             # Pilots are often free, so the price does not keep CPU work from occupying a shared cluster's GPUs.
             offers = [offer for offer in offers if not (offer.is_pilot and offer.facts.gpus)]
         return sorted(offers, key=lambda offer: (offer.cents, len(offer.facts.gpus), offer.type))
+
+    def _unsuspended(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> list[WaitingDemand]:
+        """Return the demands for whose programs a type is still launched."""
+        return [demand for demand in demands if not is_suspended_for(self._records.get(offer.type), demand.program)]
 
     def _within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
@@ -236,10 +252,17 @@ class _LaunchStep:
             else:
                 yield offer
 
-    def _add(self, offer: MachineOffer) -> bool:
+    def _add(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> bool:
         """Add a machine unless its type is still untested or a budget is exhausted. Return whether it was added."""
-        if (trials := self._trials[offer.type]) == 0:
+        if (launches_left := self._launches_left[offer.type]) == 0:
             self.reasons.append(f"no more {offer.type} machines are launched until one has joined the cluster")
+            return False
+        record, starting = self._records.get(offer.type), self._starting[offer.type]
+        if not any(
+            has_trial_left(self._state, offer.type, record, self._trials, starting, demand)
+            for demand in self._unsuspended(offer, demands)
+        ):
+            self.reasons.append(f"no more {offer.type} machines are launched until the latest ones have run a job")
             return False
         if offer.cents and (limit := self._budget.limit(offer.cents)):
             self.reasons.append(f"the budget does not cover {offer.type} at {offer.cents} cents per hour: {limit}")
@@ -249,6 +272,7 @@ class _LaunchStep:
         self._budget.hour += offer.cents
         self._existing[offer.type] += 1
         self._queued[offer.type] += 1
-        if trials is not None:
-            self._trials[offer.type] = trials - 1
+        self._starting[offer.type] += 1
+        if launches_left is not None:
+            self._launches_left[offer.type] = launches_left - 1
         return True

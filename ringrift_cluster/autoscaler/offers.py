@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.settings.cluster import MachineSize
 from statemachine.types import Gpu, PeerFacts
 
 #: Feature level from which pilots can be launched, because they run as ephemeral nodes.
@@ -33,7 +34,38 @@ class MachineOffer(Struct, frozen=True):
 
     def idle_node(self) -> Peer:
         """Return a hypothetical idle node on a machine of this type."""
-        return Peer("", 0, "", "follower", "", self.facts, PeerStatus.ALIVE, 0, 0)
+        return _idle_node(self.facts)
+
+
+def _idle_node(facts: PeerFacts) -> Peer:
+    return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
+
+
+def size_of(facts: PeerFacts) -> MachineSize:
+    """Return the resources of a node or an offer that decide which work it can run."""
+    gpu_memory = [gpu.memory_bytes for gpu in facts.gpus if not gpu.fault]
+    return MachineSize(
+        cpu_slots=facts.cpu_slots,
+        ram_bytes=facts.ram_bytes,
+        disk_bytes=facts.disk_free_bytes,
+        gpus=len(gpu_memory),
+        gpu_memory_bytes=max(gpu_memory, default=0),
+        labels=tuple(sorted(facts.labels)),
+    )
+
+
+def node_of_size(size: MachineSize) -> Peer:
+    """Return a hypothetical idle, healthy node with these resources."""
+    gpus = tuple(Gpu(uuid=f"gpu{n}", memory_bytes=size.gpu_memory_bytes) for n in range(size.gpus))
+    return _idle_node(
+        PeerFacts(
+            cpu_slots=size.cpu_slots,
+            ram_bytes=size.ram_bytes,
+            disk_free_bytes=size.disk_bytes,
+            gpus=gpus,
+            labels=size.labels,
+        )
+    )
 
 
 def build_peer_facts(

@@ -3,8 +3,9 @@
 Scaling down is conservative. A machine is terminated only after it has been idle for a long time and has also missed
 heartbeats. Machines are terminated one at a time, never below `min_nodes`, and never if they are voters. A machine with
 the last copy of a file is drained and terminated after the file has been copied; if its node is unreachable, the
-machine is kept. These delays do not apply to machines whose node never joins, to machines that the budget no longer
-covers, or to queued pilots. `autoscaler.runner` executes the decision.
+machine is kept. These delays do not apply to machines whose node never joins, to unfit machines (see `trials`), to
+machines that the budget no longer covers, or to queued pilots. A machine that was launched under an earlier cluster ID
+is never terminated. `autoscaler.runner` executes the decision.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from ringrift_cluster.autoscaler.budget import BudgetChecker, is_over_budget
 from ringrift_cluster.autoscaler.costs import RentalCosts, is_node_alive, machines_yet_to_join
 from ringrift_cluster.autoscaler.demand import pending_demands
 from ringrift_cluster.autoscaler.launches import Capacity, choose_launches, expect_starting_machines
+from ringrift_cluster.autoscaler.machine_types import judged_offer
 from ringrift_cluster.autoscaler.offers import MachineOffer
+from ringrift_cluster.autoscaler.trials import Trial
 from statemachine.artifacts import last_copies
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -37,6 +40,9 @@ class ScalingMemory(Struct, frozen=True):
     unneeded_since_ms: Mapping[str, int] = {}
     #: The pilots that the provider's latest listing shows as queued. Only these may be cancelled.
     listed_as_queued: Collection[str] = ()
+    trials: Mapping[str, Trial] = {}
+    #: The name prefixes of machines that were launched under an earlier cluster ID.
+    earlier_prefixes: tuple[str, ...] = ()
 
 
 class ScalingDecision(Struct, frozen=True):
@@ -62,9 +68,11 @@ def decide_scaling(
 ) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
+    offers = [judged_offer(offer, memory.rentals.types.get(offer.type)) for offer in offers]
     nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
     expected = machines_yet_to_join(memory.rentals, state, rented)
-    starting = {name: rental for name, rental in rented.items() if name in expected and not rental.ending}
+    own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
+    starting = {name: rental for name, rental in own.items() if name in expected and not rental.ending}
     capacity = Capacity(state, policy, pending_demands(state), nodes, rented)
     unneeded = expect_starting_machines(capacity, offers, starting, memory.rentals)
     if state.cluster.paused:
@@ -73,7 +81,7 @@ def decide_scaling(
     to_terminate = {
         name: reason
         for name, reason in _failed_or_unaffordable(state, policy, rented, memory)
-        if not rented[name].ending
+        if name in own and not rented[name].ending
     }
     for name, since_ms in unneeded_since_ms.items():
         # Demand fluctuates with every training run, and a cancelled pilot loses its place in the queue.
@@ -82,7 +90,9 @@ def decide_scaling(
     to_launch: tuple[MachineOffer, ...] = ()
     reason = "the cluster is paused"
     if not state.cluster.paused:
-        to_launch, reason = choose_launches(state, policy, offers, capacity, rented, starting, memory.rentals)
+        to_launch, reason = choose_launches(
+            state, policy, offers, capacity, rented, starting, memory.rentals, memory.trials
+        )
         if not to_launch and not to_terminate:
             to_terminate = _choose_idle_machine(state, policy, rented, expected, nodes, memory)
         reason = next(iter(to_terminate.values()), reason)
@@ -104,12 +114,19 @@ def _counts_as_capacity(peer: Peer) -> bool:
 def _failed_or_unaffordable(
     state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
 ) -> Iterator[tuple[str, str]]:
-    """Yield (machine, reason) for machines whose node did not join in time or that the budgets no longer cover."""
+    """Yield (machine, reason) for machines that did not join in time, are unfit, or exceed the budgets."""
     records = memory.rentals.machines
     failed = {name for name in rented if name in records and records[name].node == "failed"}
     for name in failed:
         waited_ms = state.now_ms - (records[name].started_ms or rented[name].since_ms)
         yield name, f"no node joined from {name} within {waited_ms // 60_000} min"
+    for name, trial in memory.trials.items():
+        if trial.verdict and not records[name].gone and not _must_keep_machine(state, name, over_budget=False):
+            failed.add(name)
+            yield (
+                name,
+                f"the machine does not run the work that {trial.type} is offered for: {trial.verdict.reason}",
+            )
     queued = {name for name, rental in records.items() if rental.is_queued}
     costs = BudgetChecker(state, policy, rented, memory.rentals)
     remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]
@@ -139,7 +156,7 @@ def _choose_idle_machine(
         idle_ms = state.now_ms - memory.idle_since_ms.get(name, state.now_ms)
         peer = state.peers.get(name)
         missed = (state.now_ms - peer.heard_at_ms) // state.timing.heartbeat_ms if peer is not None else None
-        if rental.ending or name in expected or idle_ms < policy.idle_ms:
+        if rental.ending or name in expected or name.startswith(memory.earlier_prefixes) or idle_ms < policy.idle_ms:
             continue
         if missed is not None and missed < policy.failed_checks:
             continue

@@ -10,10 +10,13 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler import budget, instances
 from ringrift_cluster.autoscaler import costs as rentals
 from ringrift_cluster.autoscaler import policy as scaling_policy
+from ringrift_cluster.autoscaler.demand import SelfplayDemand, pending_demands
 from ringrift_cluster.autoscaler.instances import AbsenceRecord, ProviderCall, ProviderInstance, RemoveMachine, Step
+from ringrift_cluster.autoscaler.machine_types import update_type_records
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
-from statemachine.nodes.rentals import machine_name_prefix, untracked_machines
+from ringrift_cluster.autoscaler.trials import assess_machines
+from statemachine.nodes.rentals import earlier_name_prefixes, machine_name_prefix, untracked_machines
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
 
@@ -51,6 +54,8 @@ class ProviderView(Struct, frozen=True):
     ended_at_ms: int
     #: The machine types whose machines are pilots.
     pilot_types: Collection[str] = ()
+    #: All machine types, including those that are temporarily unavailable.
+    all_offers: Sequence[MachineOffer] = ()
 
 
 class ScalingPlan(Struct, frozen=True):
@@ -96,6 +101,7 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
                 gone.add(name)
     hurry = budget.is_short_of_money(state, policy, rental_terms, known.rentals)
     over_budget = budget.is_over_budget(state, policy, rental_terms, known.rentals)
+    earlier_prefixes = earlier_name_prefixes(state, view.cluster_id)
     steps = {}
     for name, machine in rented.items():
         listed_instances, call = present.get(name, ()), view.calls.get(name)
@@ -110,14 +116,24 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
             hurry=hurry,
             over_budget=over_budget,
         )
+        is_listed_by_name = any(instance.name == name for instance in listed_instances)
+        if name.startswith(earlier_prefixes) and is_listed_by_name and not rental_terms[name].ending:
+            step = instances.DisownMachine()
         if step is not None:
             steps[name] = step
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveMachine)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
     report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
     new_rentals = rentals.update_rentals(known.rentals, state, policy, view.cluster_id, report)
+    demands = [*pending_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
+    own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}
+    trials = assess_machines(state, policy, view.all_offers, demands, own_terms, known.rentals, new_rentals)
+    type_records = update_type_records(state, new_rentals.types, view.all_offers, trials, demands)
+    new_rentals = replace(new_rentals, types=type_records)
     idle_since_ms = scaling_policy.idle_start_times(state, known.idle_since_ms, rental_terms, new_rentals)
-    memory = ScalingMemory(idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued)
+    memory = ScalingMemory(
+        idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued, trials, earlier_prefixes
+    )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
     return ScalingPlan(
         decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
@@ -138,15 +154,16 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         )
         if view.listed is not None
         else (),
-        obsolete_tokens=_obsolete_pilot_tokens(state, view.cluster_id),
+        obsolete_tokens=_obsolete_pilot_tokens(state, (machine_name_prefix(view.cluster_id), *earlier_prefixes)),
     )
 
 
-def _obsolete_pilot_tokens(state: State, cluster_id: str) -> tuple[str, ...]:
+def _obsolete_pilot_tokens(state: State, name_prefixes: tuple[str, ...]) -> tuple[str, ...]:
     """Return the valid join tokens of pilots that are no longer in the inventory."""
-    prefix, machines = PILOT_TOKEN_PREFIX + machine_name_prefix(cluster_id), state.machines()
+    prefixes = tuple(PILOT_TOKEN_PREFIX + prefix for prefix in name_prefixes)
+    machines = state.machines()
     return tuple(
         name
         for name, token in state.tokens.items()
-        if name.startswith(prefix) and not token.ended and name.removeprefix(PILOT_TOKEN_PREFIX) not in machines
+        if name.startswith(prefixes) and not token.ended and name.removeprefix(PILOT_TOKEN_PREFIX) not in machines
     )

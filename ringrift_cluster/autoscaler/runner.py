@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_timeout_ms
 from ringrift_cluster.autoscaler.instances import (
+    DisownMachine,
     DrainNode,
     ProviderCall,
     ProviderInstance,
@@ -45,6 +46,7 @@ from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.accounting import prices
+from statemachine.alarms.rented_machines import describe_unsuitable_types
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
@@ -68,6 +70,9 @@ TYPES_CACHE_S = 600.0
 SOLD_OUT_RETRY_S = 600.0
 #: Feature level from which `rentals` is replicated. Below it, each new leader starts with empty rental records.
 RENTALS_LEVEL = 3
+#: Feature level from which `rentals.types` is replicated. Below it, the records last until the leader or the
+#: `autoscaling` setting changes.
+TYPE_RECORDS_LEVEL = 5
 DISABLED_MESSAGE = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
 
 
@@ -124,8 +129,8 @@ class Autoscaler:
         """Reset the in-memory state to that of a new leader."""
         self.decision = None
         self._known = LeaderScalingState()
-        #: The version of the `rentals` setting that the last plan replaces; None if the plan does not change it.
-        self._rentals_version: int | None = None
+        #: The last plan's `rentals` setting and the version that it replaces; None if the plan does not change it.
+        self._rentals_update: tuple[Rentals, int] | None = None
         #: Time of the most recent termination, or the time at which this node became the leader.
         self._ended_at_ms = -1
         self._offers: list[MachineOffer] = []
@@ -170,7 +175,10 @@ class Autoscaler:
 
     async def poll(self, report: TaskReport) -> None:
         """Compute one scaling plan, describe it in `report` and execute it. Raises ReplicaError or ProviderFailed."""
-        setting = self._setting = (await self._replica.read(lambda state: state.autoscaling)).value
+        setting = (await self._replica.read(lambda state: state.autoscaling)).value
+        if setting != self._setting:
+            self._known = replace(self._known, rentals=replace(self._known.rentals, types={}))
+        self._setting = setting
         provider = self._create_provider(setting.provider) if setting.provider else None
         failure: ProviderFailed | None = None
         listed: list[ProviderInstance] | None = None
@@ -206,9 +214,12 @@ class Autoscaler:
         if self._ended_at_ms < 0:
             self._ended_at_ms = state.now_ms
         now, memory = self._monotonic_s(), self._known
-        if state.cluster.feature_level >= RENTALS_LEVEL:
+        level = state.cluster.feature_level
+        if level >= TYPE_RECORDS_LEVEL:
             memory = replace(memory, rentals=state.rentals)
-        has_pilots = state.cluster.feature_level >= PILOTS_LEVEL
+        elif level >= RENTALS_LEVEL:
+            memory = replace(memory, rentals=replace(state.rentals, types=memory.rentals.types))
+        has_pilots = level >= PILOTS_LEVEL
         view = ProviderView(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if self._sold_out.get(offer.type, (0.0, ""))[0] <= now],
@@ -218,12 +229,16 @@ class Autoscaler:
             calls=self._calls,
             ended_at_ms=self._ended_at_ms,
             pilot_types={offer.type for offer in self._offers if offer.is_pilot and has_pilots},
+            all_offers=self._offers,
         )
         scaling_plan = build_scaling_plan(state, policy, memory, view)
-        self._rentals_version = None
-        if state.cluster.feature_level >= RENTALS_LEVEL and scaling_plan.known.rentals != state.rentals:
+        rentals = scaling_plan.known.rentals
+        if level < TYPE_RECORDS_LEVEL:
+            rentals = replace(rentals, types={})
+        self._rentals_update = None
+        if level >= RENTALS_LEVEL and rentals != state.rentals:
             setting = state.settings.get("rentals")
-            self._rentals_version = setting.version if setting is not None else 0
+            self._rentals_update = rentals, setting.version if setting is not None else 0
         self._known = scaling_plan.known
         self._calls = {
             name: call for name, call in self._calls.items() if name in scaling_plan.rented or call.ended_ms is None
@@ -256,6 +271,7 @@ class Autoscaler:
             for machine_type, (until, reason) in self._sold_out.items()
             if until > now
         )
+        yield from describe_unsuitable_types(scaling_plan.known.rentals).values()
         yield from scaling_plan.oddities
         if failure is not None:
             yield f"no machines are launched because the provider failed: {failure}"
@@ -264,7 +280,7 @@ class Autoscaler:
         self, provider: Provider, policy: Autoscaling, scaling_plan: ScalingPlan, *, may_rent: bool
     ) -> None:
         """Execute a plan. A change that loses to a concurrent update is planned again in the next poll."""
-        await self._save_rentals_setting(scaling_plan.known.rentals)
+        await self._save_rentals_setting()
         for name, machine in scaling_plan.returned.items():
             log.warning("event=machine_returned machine=%s type=%s", name, machine.rented and machine.rented.type)
             await self._put(name, machine, None)
@@ -311,6 +327,9 @@ class Autoscaler:
                 self._start_provider_call(name, "destroy", lambda: self._terminate_machines(provider, machines))
             case RemoveMachine():
                 await self._remove_machine(name, machine)
+            case DisownMachine():
+                log.warning("event=machine_disowned machine=%s id=%s", name, machine.provider_id)
+                await self._put(name, None, machine)
 
     def _start_provider_call(self, name: str, verb: str, call: Callable[[], Awaitable[None]]) -> None:
         """Run a provider call in the background, because it may take minutes."""
@@ -376,14 +395,15 @@ class Autoscaler:
 
     # --- Changes to the cluster state ---------------------------------------------------------------
 
-    async def _save_rentals_setting(self, rentals: Rentals) -> None:
+    async def _save_rentals_setting(self) -> None:
         """Store the `rentals` setting if the plan changed it.
 
         Raises ReplicaError if the update is rejected, for example because of a concurrent change.
         """
-        if self._rentals_version is not None and not await self._change_setting(
-            "rentals", settings_codec.encode(rentals), self._rentals_version
-        ):
+        if self._rentals_update is None:
+            return
+        rentals, version = self._rentals_update
+        if not await self._change_setting("rentals", settings_codec.encode(rentals), version):
             raise ReplicaError(
                 "this autoscaling round was skipped because the update of the `rentals` setting was rejected; "
                 "see `event=scaling_refused` in the node log"

@@ -1,24 +1,41 @@
-"""Alerts about rented machines that are not in the inventory, do not terminate, or never join the cluster."""
+"""Alerts about rented machines that are not in the inventory, do not terminate, never join or run no jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rentals import suspended_machine_types, untracked_machines
+from statemachine.nodes.rental_use import HOUR_MS, cost_cents, unused_ms, wasted_jobs
+from statemachine.nodes.rentals import (
+    MAX_TRIAL_MACHINES,
+    STEM,
+    suspended_machine_types,
+    suspended_programs,
+    untracked_machines,
+)
 from statemachine.query_results import Alarm
+from statemachine.settings.cluster import MachineSize, MachineTypeRecord, Rental, Rentals
 from statemachine.state import State
 
 #: Time after which a terminating machine without jobs should be gone. An alert is raised if it still exists.
 TERMINATION_TIMEOUT_MS = 3_600_000
+#: Time for which a machine may be billed without running a job before an alert is raised.
+UNUSED_TIMEOUT_MS = HOUR_MS
 
 
 def rented_machine_alarms(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
     if names := untracked_machines(state.rentals, machines):
         subject = "machine is" if len(names) == 1 else "machines are"
-        text = f"{len(names)} rented {subject} billed but not in the inventory; {names[0]} will not be terminated"
-        advice = f"; if no other cluster uses it, terminate it with `ringrift-node fleet terminate {names[0]}`"
+        cents = sum(state.rentals.machines[name].cents for name in names)
+        text = (
+            f"{len(names)} rented {subject} billed but not in the inventory, at {cents} cents per hour; "
+            f"{names[0]} will not be terminated"
+        )
+        advice = (
+            "; if no other cluster uses it and you need none of its files, "
+            f"terminate it with `ringrift-node fleet terminate {names[0]}`"
+        )
         yield Alarm.of("unknown_machines", len(names), text, advice)
     overdue = [
         (state.now_ms - rental.ending_ms, name)
@@ -47,3 +64,95 @@ def rented_machine_alarms(state: State) -> Iterator[Alarm]:
             f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
         )
         yield Alarm.of("machines_without_node", len(machine_types), text)
+    yield from _unsuitable_type_alarms(state.rentals)
+    yield from _idle_machine_alarms(state)
+
+
+def _unsuitable_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+    if descriptions := describe_unsuitable_types(rentals):
+        cents = sum(rentals.types[machine_type].wasted_cents for machine_type in descriptions)
+        text = (
+            f"rented machines of type {', '.join(descriptions)} do not run the work that the type is offered for, "
+            f"so no more are rented for that work; such machines have cost {cents} cents"
+        )
+        advice = (
+            "correct the provider's offer, or fix the machines and run "
+            f"`ringrift-node fleet scaling --retry {next(iter(descriptions))}`"
+        )
+        yield Alarm.of(
+            "unsuitable_machines", len(descriptions), text, f"; {'; '.join(descriptions.values())}; {advice}"
+        )
+
+
+def describe_unsuitable_types(rentals: Rentals) -> dict[str, str]:
+    """Explain, for each machine type that is no longer launched for some work, what its latest machines showed."""
+    descriptions = {}
+    for machine_type, record in sorted(rentals.types.items()):
+        findings = []
+        if record.blocked or sum(report.was_too_small for report in record.reports) >= MAX_TRIAL_MACHINES:
+            findings.append(f"{machine_type} is too small for {record.blocked or 'the work'} ({_shortfalls(record)})")
+        for program in suspended_programs(record)[:1]:
+            failure = [failure for failure in record.failures if failure.program == program][-1]
+            findings.append(f"{machine_type} did not run {program} ({failure.machine}: {failure.reason})")
+        if findings:
+            descriptions[machine_type] = "; ".join(findings)
+    return descriptions
+
+
+def _shortfalls(record: MachineTypeRecord) -> str:
+    """List the resources of which the latest node reported less than the provider offers."""
+    offered, reported = record.offered, record.reports[-1].size if record.reports else MachineSize()
+    amounts = (
+        ("GPUs", offered.gpus, reported.gpus, ""),
+        ("GPU memory", offered.gpu_memory_bytes >> 20, reported.gpu_memory_bytes >> 20, " MiB"),
+        ("RAM", offered.ram_bytes >> 20, reported.ram_bytes >> 20, " MiB"),
+        ("CPU slots", offered.cpu_slots, reported.cpu_slots, ""),
+    )
+    shortfalls = [
+        f"{resource}: {promised}{unit} offered, {actual}{unit} reported"
+        for resource, promised, actual, unit in amounts
+        if actual < promised
+    ]
+    shortfalls += [f"label {label}: offered, not reported" for label in offered.labels if label not in reported.labels]
+    # Providers do not state the disk space, so it is the cause only if everything else matches the offer.
+    return "; ".join(shortfalls) or f"free disk space: {reported.disk_bytes >> 20} MiB reported"
+
+
+def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
+    """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
+    idle = []
+    for name, rental in state.rentals.machines.items():
+        machine = state.machines().get(name)
+        if machine is None or machine.rented is None or rental.gone or not rental.cents or not name.startswith(STEM):
+            continue
+        waited_ms = unused_ms(state, name, machine.rented, rental)
+        if waited_ms >= UNUSED_TIMEOUT_MS and not _is_scaling_down(state, name, rental, waited_ms):
+            idle.append((waited_ms, name, rental))
+    if not idle:
+        return
+    waited_ms, name, _ = max(idle, key=lambda entry: entry[:2])
+    subject = "machine has" if len(idle) == 1 else "machines have"
+    text = (
+        f"{len(idle)} rented {subject} run no job for up to {waited_ms // 60_000} min, which has cost "
+        f"{sum(cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)} cents and costs "
+        f"{sum(rental.cents for _, _, rental in idle)} cents per hour"
+    )
+    advice = (
+        f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "
+        f"unused the longest with `ringrift-node fleet terminate {name}`"
+    )
+    yield Alarm.of("idle_machines", len(idle), text, advice, waited_ms=waited_ms)
+
+
+def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int) -> bool:
+    """Check whether a machine has only run out of work, and is being terminated or is waiting for its turn."""
+    failed_job = next(wasted_jobs(state, name), None)
+    has_failed_job = failed_job is not None and failed_job.finished_at_ms > state.now_ms - waited_ms
+    record = state.rentals.types.get(rental.type)
+    is_unfit = record is not None and name in record.released
+    if rental.node != "joined" or is_unfit or has_failed_job or state.index.live_jobs_of(name):
+        return False
+    # Machines are terminated one at a time.
+    policy = state.autoscaling
+    turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * len(state.rentals.machines)
+    return bool(rental.ending_ms) or (not policy.failed_checks and waited_ms < turn_ms)

@@ -17,12 +17,14 @@ from statemachine.indexes.groups import update_config_group
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.peers import PeerIndexes
+from statemachine.indexes.rented_jobs import RentedJobIndexes
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema.figures import Speed, Usage
+from statemachine.schema.jobs import Job
 from statemachine.schema.tokens import Token
 
 
-class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes):
+class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedJobIndexes):
     """All indexes. The functions in `updaters` update them for every committed row."""
 
     def __init__(self) -> None:
@@ -38,7 +40,7 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
             "peers": self._index_peer,
             "work": self._work,
-            "jobs": self._index_job,
+            "jobs": self._update_job_indexes,
             "artifacts": self._index_artifact,
             "models": self._model,
             "matches": self._index_match,
@@ -49,6 +51,12 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "branches": self._branch,
             "tokens": self._index_token,
         }
+
+    def _update_job_indexes(self, key: str, old: Job | None, new: Job | None) -> bool:
+        # Most writes are progress reports, which leave the job's state as it is.
+        if old is None or new is None or old.actual is not new.actual:
+            self._index_rented_job(key, old, new)
+        return self._index_job(key, old, new)
 
     def _index_token(self, key: str, old: Token | None, new: Token | None) -> bool:
         # Other threads read this dictionary without a lock, so add the new row before removing the old row.

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection
 
-from statemachine.settings import Rentals
+from statemachine.settings.cluster import RENTED_NAME_PREFIX, MachineTypeRecord, Rentals
+from statemachine.state import State
 
-#: Maximum number of machines of one type that may be starting or have failed before the first one joins.
+#: Maximum number of machines of one type that may be starting or have failed before the first one proves that it works.
 MAX_TRIAL_MACHINES = 2
 #: Name prefix of rented machines, followed by the cluster ID and digits. Release 0.2.0 omits the cluster ID.
-STEM = "rented-"
+STEM = RENTED_NAME_PREFIX
 
 
 def machine_name_prefix(cluster_id: str) -> str:
@@ -17,15 +19,42 @@ def machine_name_prefix(cluster_id: str) -> str:
     return f"{STEM}{cluster_id[:8].strip('-')}-"
 
 
-def may_be_ours(name: str, cluster_id: str) -> bool:
+def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
+    """Return the name prefixes that this cluster gave its machines before it was restored or recovered.
+
+    Below feature level 5 the earlier IDs are not recorded, and only the names of the known machines reveal them.
+    """
+    rented_names = {name for name, machine in state.machines().items() if machine.rented is not None}
+    names = (name for name in rented_names | state.rentals.machines.keys() if name.startswith(STEM))
+    prefixes = {name.rpartition("-")[0] + "-" for name in names if name.count("-") == 2}
+    prefixes.update(map(machine_name_prefix, state.cluster.earlier_ids or ()))
+    return tuple(sorted(prefixes - {machine_name_prefix(cluster_id)}))
+
+
+def may_be_ours(name: str, cluster_id: str, earlier_prefixes: tuple[str, ...] = ()) -> bool:
     """Return whether this cluster could have assigned a machine name, in the current or the 0.2.0 format."""
-    has_prefix = name.startswith(machine_name_prefix(cluster_id)) or (name.startswith(STEM) and name.count("-") == 1)
+    prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
+    has_prefix = name.startswith(prefixes) or (name.startswith(STEM) and name.count("-") == 1)
     return has_prefix and len(name) <= 64 and name.replace("-", "").isalnum() and name.isascii()
 
 
 def suspended_machine_types(rentals: Rentals) -> list[str]:
     """Return the machine types that are no longer launched because their most recent machines never joined."""
     return sorted(kind for kind, failures in rentals.failures.items() if failures >= MAX_TRIAL_MACHINES)
+
+
+def suspended_programs(record: MachineTypeRecord) -> list[str]:
+    """Return the programs for which a machine type is not launched, because its latest machines did not run them."""
+    counts = Counter(failure.program for failure in record.failures)
+    return sorted(program for program, count in counts.items() if count >= MAX_TRIAL_MACHINES)
+
+
+def without_judgement(record: MachineTypeRecord) -> MachineTypeRecord:
+    """Return a type's record without the evidence. The machines that supplied the evidence are not judged again."""
+    launch_times = [report.launched_ms for report in record.reports]
+    launch_times += [failure.launched_ms for failure in record.failures]
+    ignored_before_ms = max(launch_times) + 1 if launch_times else record.ignored_before_ms
+    return MachineTypeRecord(record.offered, ignored_before_ms=ignored_before_ms)
 
 
 def untracked_machines(rentals: Rentals, machines: Collection[str]) -> list[str]:

@@ -220,6 +220,10 @@ class Billing(Struct, frozen=True, forbid_unknown_fields=True):
     currency: Annotated[str, Meta(pattern=r"^[A-Z]{3}$", max_length=3)] = "USD"
 
 
+#: The prefix of the name of every machine that the autoscaler launches, which is also the ID of its node.
+RENTED_NAME_PREFIX = "rented-"
+
+
 class Rented(Struct, frozen=True, forbid_unknown_fields=True):
     """The autoscaler's record of a machine that it rents."""
 
@@ -355,6 +359,70 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.queued_ms and not self.started_ms)
 
 
+class MachineSize(Struct, frozen=True, forbid_unknown_fields=True):
+    """The resources that a provider offers for a machine type, or that a node reports."""
+
+    #: Number of CPU slots.
+    cpu_slots: Natural = 0
+    #: Size of the main memory.
+    ram_bytes: Natural = 0
+    #: Free disk space. Providers do not state it, so it is practically unlimited in an offer.
+    disk_bytes: Natural = 0
+    #: Number of GPUs that have no fault.
+    gpus: Natural = 0
+    #: Memory of the largest of those GPUs.
+    gpu_memory_bytes: Natural = 0
+    #: The node's labels.
+    labels: tuple[Short, ...] = ()
+
+
+class MachineReport(Struct, frozen=True, forbid_unknown_fields=True):
+    """The resources that the node of a rented machine reported when it first ran a job or was found unfit."""
+
+    #: The machine's name.
+    machine: Short
+    #: When the machine was launched.
+    launched_ms: Natural
+    #: The reported resources.
+    size: MachineSize
+    #: Whether the machine was found unfit because the waiting work needed more.
+    was_too_small: bool = False
+
+
+class MachineFailure(Struct, frozen=True, forbid_unknown_fields=True):
+    """A rented machine that did not run a program although it was large enough."""
+
+    #: The machine's name.
+    machine: Short
+    #: When the machine was launched.
+    launched_ms: Natural
+    #: The work type, job template and code version.
+    program: Text
+    #: Why the machine did not run the program.
+    reason: Text
+    #: When the failure was recorded.
+    at_ms: Natural
+
+
+class MachineTypeRecord(Struct, frozen=True, forbid_unknown_fields=True):
+    """What the autoscaler has learned about a machine type from its machines."""
+
+    #: The provider's offer. If the offer changes, the evidence is discarded.
+    offered: MachineSize
+    #: The reports of the two latest machines.
+    reports: tuple[MachineReport, ...] = ()
+    #: The two latest failures of each program.
+    failures: tuple[MachineFailure, ...] = ()
+    #: The machines that were found unfit, for as long as they are in the inventory.
+    released: tuple[Short, ...] = ()
+    #: The cost of all unfit machines, from their last useful job until they were found unfit.
+    wasted_cents: Natural = 0
+    #: A waiting work type that no node can run, and for which this type is offered but has proved too small.
+    blocked: Short = ""
+    #: Machines that were launched before this time are not evidence.
+    ignored_before_ms: Natural = 0
+
+
 class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
     """The autoscaler's records of rented machines, which outlive the machines' inventory entries."""
 
@@ -365,3 +433,5 @@ class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
     cent_ms: dict[Natural, Natural] = {}
     #: For each machine type, the number of most recent machines that failed to join. Unlisted types are still untested.
     failures: dict[Short, Natural] = {}
+    #: For each machine type, what its nodes reported and which programs they did not run.
+    types: Annotated[dict[Short, MachineTypeRecord], SinceLevel(5)] = {}

@@ -28,15 +28,16 @@ os.environ["SKYPILOT_DISABLE_USAGE_COLLECTION"] = "1"
 import sky
 
 #: Machine types that can be launched, with their SkyPilot resources and node capacity. Prices are in dollars per hour.
+#: Memory sizes are the GiB that a node reports, which is less than the nominal size: 22.49 for an L4 with "24 GB".
 TYPES: dict[str, dict[str, Any]] = {
-    "cpu-8": {"resources": {"cpus": "8+", "use_spot": True}, "price_per_hour": 0.15, "cpu_slots": 8, "ram_gb": 32},
+    "cpu-8": {"resources": {"cpus": "8+", "use_spot": True}, "price_per_hour": 0.15, "cpu_slots": 8, "ram_gb": 30},
     "l4": {
         "resources": {"accelerators": "L4:1", "use_spot": True},
         "price_per_hour": 0.35,
         "cpu_slots": 4,
-        "ram_gb": 16,
+        "ram_gb": 15,
         "gpus": 1,
-        "gpu_memory_gb": 24,
+        "gpu_memory_gb": 22,
     },
 }
 #: The ringrift-cluster wheel to install on new machines. This file must exist on every voter.

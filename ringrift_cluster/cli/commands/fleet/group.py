@@ -40,7 +40,8 @@ from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
-from statemachine.nodes.rentals import STEM, may_be_ours, suspended_machine_types
+from statemachine.alarms.rented_machines import describe_unsuitable_types
+from statemachine.nodes.rentals import STEM, may_be_ours, suspended_machine_types, without_judgement
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
@@ -299,7 +300,7 @@ for _name, _function in maintenance_commands.COMMANDS.items():
 def scaling(
     call: CliContext,
     retry: Annotated[
-        str, Option(help="Re-enable a machine type that was suspended because its nodes failed to join.")
+        str, Option(help="Try a machine type again whose nodes failed to join, were too small or did not run the work.")
     ] = "",
 ) -> None:
     """Show the autoscaler's current decision and its reason."""
@@ -309,14 +310,20 @@ def scaling(
 
 
 def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
-    """Clear the failure count of a machine type. Exit with an error if the type is not suspended."""
+    """Discard the evidence against a machine type. Exit with an error if there is none."""
     setting = client.setting("rentals")
     rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
-    if machine_type not in suspended_machine_types(rentals):
-        suspended = ", ".join(suspended_machine_types(rentals)) or "none"
+    judged_types = {name for name, record in rentals.types.items() if record.reports or record.failures}
+    if machine_type not in {*suspended_machine_types(rentals), *judged_types}:
+        suspended = (
+            ", ".join(sorted({*suspended_machine_types(rentals), *describe_unsuitable_types(rentals)})) or "none"
+        )
         raise fail(f"machine type {machine_type!r} is not suspended; suspended types: {suspended}", EXIT_NOT_FOUND)
     failures = {name: count for name, count in rentals.failures.items() if name != machine_type}
-    value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures)).encode())
+    types = {
+        name: without_judgement(record) if name == machine_type else record for name, record in rentals.types.items()
+    }
+    value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures, types=types)).encode())
     client.change_setting("rentals", value, expected_version=setting.version, by="cli")
 
 
@@ -362,13 +369,15 @@ def termination_condition(policy: Autoscaling) -> str:
 def _require_inventory_machine(client: Client, machine: str, *, unless_rented: bool = False) -> MachineView:
     """Look up a machine in the inventory, and exit with an error if it is unknown.
 
-    With `unless_rented`, also accept a name that the autoscaler of this cluster may have generated.
+    With `unless_rented`, also accept a name that the autoscaler of this cluster may have generated, under its
+    current ID or an earlier one.
     """
-    for view in client.fleet().machines:
+    fleet = client.fleet()
+    for view in fleet.machines:
         if view.name == machine:
             return view
     if unless_rented and machine.startswith(STEM):
-        if may_be_ours(machine, client.status().cluster_id):
+        if machine in fleet.unknown_machines or may_be_ours(machine, client.status().cluster_id):
             return MachineView(machine, Machine(), 0, "", "", "", False)
         raise fail(
             f"the name {machine} belongs to another cluster; terminate the machine there or at the provider",

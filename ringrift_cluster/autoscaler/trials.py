@@ -1,0 +1,202 @@
+"""Judges each rented machine by what its node does with the work that its type is offered for.
+
+A machine is on trial until it has run a job. A machine is unfit if it runs nothing although such work is waiting,
+either because its node cannot accept the work or because all of its jobs fail or hang. Unfit machines are terminated,
+and `machine_types` draws the conclusions about their types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ringrift_cluster.autoscaler.costs import join_timeout_ms
+from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
+from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
+from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
+from statemachine.nodes.rental_use import cost_cents, live_jobs, unused_ms, useful_jobs, wasted_jobs
+from statemachine.nodes.rentals import STEM
+from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.peers import PREEMPTED, STOPPING, PeerStatus
+from statemachine.schema.work import OPEN_WORK
+from statemachine.settings import Autoscaling, Rental, Rentals, Rented
+from statemachine.settings.cluster import MachineSize
+from statemachine.state import State
+from statemachine.work.eligibility import placement_obstacle
+
+#: Time that a new node is given to become able to accept the waiting work.
+READY_TIMEOUT_MS = 600_000
+#: Failed jobs belong to one series if the pauses between them are shorter than this.
+MAX_FAILURE_GAP_MS = 1_800_000
+#: Maximum length of a reason, which can quote a job's error.
+MAX_REASON_CHARS = 300
+
+
+class Verdict(Struct, frozen=True):
+    """The finding that a machine did not run the work that its type is offered for."""
+
+    reason: str
+    #: The programs that the machine did not run although it is large enough for them.
+    programs: tuple[Program, ...]
+    #: The cost of the machine since its last useful job.
+    cents: int
+
+
+class Trial(Struct, frozen=True):
+    """The current assessment of a machine whose node has joined."""
+
+    type: str
+    launched_ms: int
+    #: The resources that the node reports; None if the node was removed.
+    size: MachineSize | None
+    has_worked: bool
+    #: Whether the machine has yet to work, and is late, has a failed job, or cannot accept the waiting work.
+    is_doubtful: bool
+    verdict: Verdict | None
+
+
+def assess_machines(
+    state: State,
+    policy: Autoscaling,
+    offers: Sequence[MachineOffer],
+    demands: Sequence[WaitingDemand],
+    rented: Mapping[str, Rented],
+    previous: Rentals,
+    rentals: Rentals,
+) -> dict[str, Trial]:
+    """Assess the machines in `rented`. A machine that is ending is assessed a last time when its record changes."""
+    offered_demands = {
+        offer.type: [demand for demand in demands if can_run(state, offer.idle_node(), demand.work_type, demand.needs)]
+        for offer in offers
+    }
+    trials = {}
+    for name, terms in rented.items():
+        rental, old = rentals.machines.get(name), previous.machines.get(name)
+        if rental is None or rental.node != "joined" or not name.startswith(STEM):
+            continue
+        if old is not None and (old.ending_ms or old.gone):
+            continue
+        peer = state.peers.get(name)
+        # A drained node and the nodes of a paused cluster are not expected to run anything.
+        is_excused = state.cluster.paused or (peer is not None and peer.draining)
+        machine = _Machine(state, name, terms, rental, offered_demands.get(terms.type, []))
+        verdict = None if is_excused else machine.verdict(join_timeout_ms(policy))
+        if machine.has_worked or verdict or not (machine.is_ending or (peer is not None and peer.draining)):
+            size = size_of(peer.facts) if peer is not None else None
+            trials[name] = Trial(terms.type, terms.since_ms, size, machine.has_worked, machine.is_doubtful(), verdict)
+    return trials
+
+
+def machines_on_trial(trials: Mapping[str, Trial], machine_type: str) -> list[Trial]:
+    """Return the machines of a type that have neither worked nor been found unfit."""
+    return [
+        trial for trial in trials.values() if trial.type == machine_type and not (trial.has_worked or trial.verdict)
+    ]
+
+
+class _Machine:
+    """The evidence about one machine. `demands` is the waiting work that its type is offered for."""
+
+    def __init__(
+        self, state: State, name: str, terms: Rented, rental: Rental, demands: Sequence[WaitingDemand]
+    ) -> None:
+        self._state, self._name, self._rental, self._demands = state, name, rental, demands
+        self._peer = state.peers.get(name)
+        self._live_jobs = live_jobs(state, name)
+        self._unused_ms = unused_ms(state, name, terms, rental)
+        self._is_running = any(job.actual is Actual.RUNNING for job in self._live_jobs)
+        self._has_wasted_job = name in state.index.wasted_jobs
+        jobs_have_expired = state.now_ms - max(terms.since_ms, rental.started_ms) > state.retention.work_ms
+        self.has_worked = (
+            any(useful_jobs(state, name)) or (self._is_running and not self._has_wasted_job) or jobs_have_expired
+        )
+        self.is_ending = bool(rental.ending_ms or rental.gone)
+
+    def is_doubtful(self) -> bool:
+        return not self.has_worked and (self._has_wasted_job or self._is_late() or any(self._obstacles()))
+
+    def verdict(self, timeout_ms: int) -> Verdict | None:
+        """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
+        ends_unused = self.is_ending and not self.has_worked
+        is_overdue = self._unused_ms >= timeout_ms
+        if ends_unused or is_overdue:
+            # A job that has just started gets the time to prove itself.
+            min_duration_ms = 0 if ends_unused else timeout_ms + MIN_USEFUL_RUN_MS * self._is_running
+            if verdict := self._failing_jobs_verdict(min_duration_ms):
+                return verdict
+        may_be_judged = ends_unused or is_overdue or (not self.has_worked and self._is_late())
+        if may_be_judged and not self._live_jobs and (obstacles := list(self._obstacles())):
+            return self._build_verdict(obstacles[0][1], self._programs_that_fit([demand for demand, _ in obstacles]))
+        if ends_unused and self._demands and not self._live_jobs:
+            return self._build_verdict("it ended before it had run a job", self._programs_that_fit(self._demands))
+        return None
+
+    def _is_late(self) -> bool:
+        """Check whether the node has had `READY_TIMEOUT_MS` since it joined, or since it became unreachable."""
+        peer = self._peer
+        if peer is None:
+            return True
+        since_ms = peer.joined_at_ms if peer.status is PeerStatus.ALIVE else peer.heard_at_ms
+        return self._state.now_ms - since_ms >= READY_TIMEOUT_MS
+
+    def _obstacles(self) -> Iterator[tuple[WaitingDemand, str]]:
+        """Yield each demand that the node could not accept even if it were idle, with the reason."""
+        peer = self._peer
+        if peer is None:
+            return
+        demands = self._demands
+        if self.has_worked:
+            # A network fault, a restart or a brief failure says nothing against a machine that has worked.
+            if peer.status is not PeerStatus.ALIVE or peer.facts.not_ready.startswith((STOPPING, PREEMPTED)):
+                return
+            demands = [demand for demand in demands if self._state.now_ms - demand.since_ms >= READY_TIMEOUT_MS]
+        # A quarantine ends by itself, and the failures that caused it are judged as such.
+        peer = replace(peer, held_until_ms=0)
+        for demand in demands:
+            required = (demand.program.template, demand.program.version)
+            if obstacle := placement_obstacle(peer, demand.work_type, demand.needs, (), self._state.limits, required):
+                yield demand, obstacle.detail
+
+    def _programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[Program]:
+        """Return the programs of the demands for which the machine is large enough."""
+        node = node_of_size(size_of(self._peer.facts)) if self._peer is not None else None
+        return {
+            demand.program
+            for demand in demands
+            if node is None or can_run(self._state, node, demand.work_type, demand.needs)
+        }
+
+    def _failing_jobs_verdict(self, min_duration_ms: int) -> Verdict | None:
+        """Return a verdict if jobs have failed or hung for this long, and their work is still unfinished."""
+        state = self._state
+        jobs = [job for job in self._live_jobs if not _waits_for_gang(job)]
+        since_ms = min((job.granted_at_ms for job in jobs), default=state.now_ms)
+        for job in wasted_jobs(state, self._name):
+            if job.finished_at_ms < max(since_ms - MAX_FAILURE_GAP_MS, state.now_ms - self._unused_ms):
+                break
+            if not _waits_for_gang(job):
+                jobs.append(job)
+                since_ms = min(since_ms, job.granted_at_ms)
+        programs = {program_of_job(state, job) for job in jobs if state.work[job.work].status in OPEN_WORK}
+        if not programs or state.now_ms - since_ms < min_duration_ms:
+            return None
+        error = next(
+            (f"the last error was: {job.error}" for job in jobs if job.error), "no job finished its preparation"
+        )
+        return self._build_verdict(
+            f"its jobs made no progress for {(state.now_ms - since_ms) // 60_000} min; {error}", programs
+        )
+
+    def _build_verdict(self, reason: str, programs: Collection[Program]) -> Verdict:
+        return Verdict(reason[:MAX_REASON_CHARS], tuple(sorted(programs)), cost_cents(self._rental, self._unused_ms))
+
+
+def program_of_job(state: State, job: Job) -> Program:
+    return Program(job.work_type, state.work[job.work].spec.template, job.version or "")
+
+
+def _waits_for_gang(job: Job) -> bool:
+    """Check whether a job reached its gang's start barrier and was held there by another member."""
+    return bool(job.gang and job.gang.ready and not job.started_at_ms)

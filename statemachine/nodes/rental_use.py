@@ -1,0 +1,46 @@
+"""Tells how long a rented machine has been billed without running a job. See `indexes.rented_jobs` for what counts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
+from statemachine.schema.jobs import Actual, Job
+from statemachine.settings import Rental, Rented
+from statemachine.state import State
+
+HOUR_MS = 3_600_000
+
+
+def live_jobs(state: State, node: str) -> list[Job]:
+    return [state.jobs[name] for name in state.index.live_jobs_of(node)]
+
+
+def useful_jobs(state: State, node: str) -> Iterator[Job]:
+    """Yield the jobs that show that a node works: those that have been running for long, then the latest to finish."""
+    for job in live_jobs(state, node):
+        if job.actual is Actual.RUNNING and state.now_ms - job.started_at_ms >= MIN_USEFUL_RUN_MS:
+            yield job
+    for _, name in reversed(state.index.useful_jobs.get(node, ())):
+        yield state.jobs[name]
+
+
+def wasted_jobs(state: State, node: str) -> Iterator[Job]:
+    """Yield the jobs that failed early or never started on a node, the latest to finish first."""
+    for _, name in reversed(state.index.wasted_jobs.get(node, ())):
+        yield state.jobs[name]
+
+
+def unused_ms(state: State, name: str, rented: Rented, rental: Rental) -> int:
+    """Return the time for which a machine has been billed since its last useful job."""
+    job = next(useful_jobs(state, name), None)
+    if rental.is_queued or (job is not None and job.actual is Actual.RUNNING):
+        return 0
+    since_ms = max(rented.since_ms, rental.started_ms, job.finished_at_ms if job is not None else 0)
+    # Older jobs have been deleted, so nothing is known about the time before.
+    return min(state.now_ms - since_ms, state.retention.work_ms)
+
+
+def cost_cents(rental: Rental, duration_ms: int) -> int:
+    """Return the cost of a machine for a duration, rounded up."""
+    return -(-rental.cents * duration_ms // HOUR_MS)
