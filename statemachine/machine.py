@@ -57,7 +57,7 @@ from statemachine.commands.models import (
     ReproduceModel,
     RollbackModel,
 )
-from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
+from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -138,7 +138,9 @@ HANDLERS: dict[type[Struct], Handler] = {
     RegisterArtifact: artifact_registry.register_external_file,
     AddGames: artifact_registry.add_to_game_total,
     ReportOrphans: orphans.record_orphan_counts,
+    ReportOrphanedStates: orphans.record_orphaned_states,
     RegisterOrphan: orphans.register_orphaned_file,
+    RegisterOrphan2: orphans.register_orphaned_file,
     ForgetArtifact: artifact_registry.delete_artifact_record,
     AddModel: imported_models.add_model,
     RemoveArtifacts: removals.remove_artifacts,
@@ -292,6 +294,7 @@ class StateMachine:
         if previous_id and txn.cluster.feature_level >= EARLIER_IDS_LEVEL:
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
+        orphans.await_orphan_reports(txn)
         txn.voters.put(VOTERS_KEY, Voters(self.index, "", (voter,)))
         txn.emit("ClusterBegunAnew", cluster_id, voter=voter.node, why=why)
         txn.commit()

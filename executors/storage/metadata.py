@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.artifacts import Artifact
@@ -24,6 +24,8 @@ class ArtifactMetadata(Struct, frozen=True):
     model: Model | None = None
     derivation: Derivation | None = None
     format: int = FORMAT
+    #: The size of the model's training state, while the cluster lists that state. Release 0.4.0 does not write it.
+    state_bytes: int | UnsetType = UNSET
 
 
 class OrphanedCopy(Struct, frozen=True):

@@ -16,7 +16,7 @@ from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBra
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, ReproduceModel
-from statemachine.commands.orphans import RegisterOrphan
+from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
@@ -42,6 +42,7 @@ FEATURE_NAMES: dict[type[Struct], str] = {
     RevokeJoinToken: "revoking the nodes of a join token",
     RemoveArtifacts: "removing files",
     RegisterOrphan: "registering files of another cluster",
+    RegisterOrphan2: "registering files of another cluster with their origins",
 }
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct
+from msgspec.structs import asdict, astuple
 
 from executors.storage.metadata import OrphanedCopy
-from statemachine.commands.orphans import RegisterOrphan
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2
 from statemachine.types import Digest, Id
 
 #: Maximum number of files per request.
@@ -30,8 +32,25 @@ class OrphanPage(Struct, frozen=True):
     other_owner: str = ""
 
 
-class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True):
+class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     files: Annotated[list[RegisterOrphan], Meta(min_length=1, max_length=PAGE_FILES)]
+    #: The origins of the files, by digest. Requires feature level 5.
+    origins: Annotated[dict[str, Origin], Meta(max_length=PAGE_FILES)] = {}
+
+    def __post_init__(self) -> None:
+        if unknown := sorted(self.origins.keys() - {file.digest for file in self.files}):
+            raise ValueError(f"`origins` has the digest {unknown[0][:64]!r}, which is not in `files`")
+
+    @classmethod
+    def of(cls, commands: Sequence[RegisterOrphan]) -> OrphanRegistration:
+        files = [RegisterOrphan(*astuple(command)[: len(RegisterOrphan.__struct_fields__)]) for command in commands]
+        return cls(files, {cmd.digest: cmd.origin for cmd in commands if isinstance(cmd, RegisterOrphan2)})
+
+    def commands(self) -> list[RegisterOrphan]:
+        return [
+            RegisterOrphan2(**asdict(file), origin=self.origins[file.digest]) if file.digest in self.origins else file
+            for file in self.files
+        ]
 
 
 class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):

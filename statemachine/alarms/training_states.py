@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine.models.training_states import wait_for_state
+from statemachine.models.training_states import MAX_NAMED, wait_for_state
 from statemachine.query_results import Alarm
 from statemachine.state import State
-
-#: Maximum number of further configs that the alert names.
-MAX_NAMED = 8
 
 
 def unavailable_state_alarms(state: State) -> Iterator[Alarm]:

@@ -9,16 +9,19 @@ from statemachine.accounting import usage
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.models import KeepModel, PromoteModel
-from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
 from statemachine.errors import Code, Refused
 from statemachine.models import registry as model_registry
 from statemachine.models import reproductions
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.schema.peers import SSH
 from statemachine.state import Txn
 from statemachine.types import Evidence
 
 LEVEL = 4
+#: From this feature level on, training states are reported and registered, and files keep their origin.
+ORIGIN_LEVEL = 5
 #: Promotion evidence for a stand-in: a former champion that is used because its config has no other champion.
 STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 
@@ -30,21 +33,42 @@ def record_orphan_counts(txn: Txn, cmd: ReportOrphans) -> bool:
     return True
 
 
+def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
+    """Replace the configs whose training waits for a node's orphans, and drop the entries of removed nodes."""
+    txn.peers.require(cmd.peer)
+    earlier_reports = (txn.cluster.orphaned_states or {}).items()
+    reports = {name: configs for name, configs in earlier_reports if name != cmd.peer and name in txn.peers.rows}
+    if cmd.configs:
+        reports[cmd.peer] = cmd.configs
+    txn.cluster = replace(txn.cluster, orphaned_states=dict(sorted(reports.items())) or UNSET)
+    return True
+
+
+def await_orphan_reports(txn: Txn) -> None:
+    """Record that any node may store training states that are newer than the restored cluster state."""
+    if txn.cluster.feature_level >= ORIGIN_LEVEL:
+        names = sorted(name for name, peer in txn.peers.rows.items() if peer.role != SSH)
+        txn.cluster = replace(txn.cluster, orphaned_states=dict.fromkeys(names, ()) or UNSET)
+
+
 def register_orphaned_file(txn: Txn, cmd: RegisterOrphan) -> bool:
     """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows
     if is_new:
-        _add_artifact(txn, cmd)
+        _add_artifact(txn, cmd, cmd.origin if isinstance(cmd, RegisterOrphan2) else Origin())
     for holder in cmd.holders:
         artifact_registry.add_holder(txn, AddHolder(cmd.digest, holder))
     return is_new
 
 
-def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
+def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     kind = cmd.artifact_kind
     if kind in ("model", "games") and not cmd.config:
         raise Refused(Code.INVALID, f"file {cmd.digest[:12]} of kind {kind} requires a game config")
-    # The ID of the job that produced the file is dropped: it may identify a different job in this cluster.
+    if origin.state and kind != "model":
+        raise Refused(Code.INVALID, f"file {cmd.digest[:12]} is of kind {kind}, but only a model has a training state")
+    # The job distinguishes these kinds from imports. Files of other kinds would expire because their job is gone.
+    keeps_job = bool(origin.job) and kind in ("games", TRAINING_STATE)
     txn.artifacts.put(
         cmd.digest,
         Artifact(
@@ -52,9 +76,10 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
             size_bytes=cmd.size_bytes,
             kind=kind,
             config=cmd.config,
-            seq=txn.next_seq(),
+            seq=_original_seq(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
             created_at_ms=txn.now_ms,
             counts=cmd.counts,
+            job=RECOVERED + origin.job if keeps_job else "",
             name=cmd.name,
             parent=cmd.parent,
             version=cmd.version or UNSET,
@@ -65,10 +90,28 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
         totals = usage.config_totals(txn, cmd.config)
         txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.counts.get("games", 0)))
     elif kind == "model" and cmd.digest not in txn.models.rows:
-        _add_model(txn, cmd)
+        _add_model(txn, cmd, origin)
+        _add_missing_state(txn, cmd.config, origin)
 
 
-def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
+def _original_seq(txn: Txn, origin: Origin) -> int:
+    """Return a row's sequence number in its previous cluster, and make all later rows newer.
+
+    Training continues from the newest state, which must not depend on the order in which nodes return.
+    """
+    txn.seq = max(txn.seq, origin.seq)
+    return origin.seq or txn.next_seq()
+
+
+def _add_missing_state(txn: Txn, config: str, origin: Origin) -> None:
+    """Register a model's state as lost, so that training does not mistake the config for one that never had a state."""
+    digest, size_bytes = origin.state, origin.missing_state_bytes
+    if digest and size_bytes is not None and digest not in txn.artifacts.rows:
+        seq, job = _original_seq(txn, origin), RECOVERED + origin.job
+        txn.artifacts.put(digest, Artifact(digest, size_bytes, TRAINING_STATE, config, seq, txn.now_ms, job=job))
+
+
+def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     """Add a model with the status that it had in its previous cluster.
 
     An imported champion replaces the current champion only if that is a stand-in or never won a gating match. An
@@ -94,11 +137,12 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
             config=cmd.config,
             generation=generation,
             status=status,
-            seq=txn.next_seq(),
+            seq=_original_seq(txn, origin),
             created_at_ms=txn.now_ms,
             parent=cmd.parent,
             promoted_at_ms=before_champion_ms if status is ModelStatus.FORMER else 0,
             games_seen=totals.games,
+            state=origin.state or UNSET,
         ),
     )
     if cmd.derivation is not None:

@@ -31,7 +31,7 @@ from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
-from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
+from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import JoinEphemeralPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, StartPopulation
@@ -70,7 +70,14 @@ if TYPE_CHECKING:
 else:
     __getattr__ = old_names.module_getattr(__name__)
     #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
-    _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__(), StartPlan2, StartSearch2, JoinEphemeralPeer]
+    _kinds = [
+        *Base.__subclasses__(),
+        *AddWork.__subclasses__(),
+        StartPlan2,
+        StartSearch2,
+        JoinEphemeralPeer,
+        RegisterOrphan2,
+    ]
     Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
 Command = Effect | Once | Signed
 
@@ -95,6 +102,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     **dict.fromkeys((ReportOrphans, RegisterOrphan), 4),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
     RecordRating: 4,
+    **dict.fromkeys((RegisterOrphan2, ReportOrphanedStates), 5),
 }
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import Meta, Struct
 
 from statemachine.commands.base import Base
 from statemachine.schema.models import Derivation, ModelStatus
 from statemachine.types import Counts, Digest, Id, Natural, Short, Text
+
+MAX_REPORTED_CONFIGS = 1024
 
 
 class ReportOrphans(Base, frozen=True, tag="orphans.report"):
@@ -37,3 +39,29 @@ class RegisterOrphan(Base, frozen=True, tag="orphans.register"):
     generation: Natural | None = None
     kept: bool = False
     derivation: Derivation | None = None
+
+
+class Origin(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The place of a file in the history of the cluster that it came from."""
+
+    #: The sequence number of the model or file, which orders it among the others of that cluster. 0 if unknown.
+    seq: Annotated[int, Meta(ge=0, le=2**48)] = 0
+    #: The job that produced the file. Empty if the file was imported.
+    job: Short = ""
+    #: For a model, the training state that its training job left.
+    state: Digest | None = None
+    #: The size of that state, if its file was not found. The state is then registered without a copy.
+    missing_state_bytes: Natural | None = None
+
+
+class RegisterOrphan2(RegisterOrphan, frozen=True, tag="orphans.register.2"):
+    """Register a file like `RegisterOrphan`, and restore its place in the history of training."""
+
+    origin: Origin = Origin()
+
+
+class ReportOrphanedStates(Base, frozen=True, tag="orphans.report.states"):
+    """Record the configs that have training states among the orphans of a node and of the bucket that it audits."""
+
+    peer: Id
+    configs: Annotated[tuple[Id, ...], Meta(max_length=MAX_REPORTED_CONFIGS)] = ()

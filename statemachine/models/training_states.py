@@ -8,16 +8,18 @@ transitions do not use these queries.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from statemachine.schema.artifacts import TRAINING_STATE, Artifact
+from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
 from statemachine.schema.models import Model
 from statemachine.state import State
 from statemachine.work.availability import is_artifact_unavailable
 
 #: Matches the names of the training jobs that the pipeline queues.
 _TRAINING_JOB_PATTERN = r"training-{key}-g\d+-\d+\.\d+"
+#: Maximum number of nodes that a message names.
+MAX_NAMED = 8
 
 
 class StoredState(NamedTuple):
@@ -69,7 +71,7 @@ def stored_states(state: State, key: str) -> list[StoredState]:
 def _pipeline_states(state: State, key: str, since: int) -> Iterator[Artifact]:
     match_job = re.compile(_TRAINING_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     for seq, digest in state.index.artifacts.get((TRAINING_STATE, key), ()):
-        if seq > since and match_job(state.artifacts[digest].job):
+        if seq > since and match_job(state.artifacts[digest].job.removeprefix(RECOVERED)):
             yield state.artifacts[digest]
 
 
@@ -121,6 +123,8 @@ def wait_for_state(state: State, key: str) -> Wait | None:
     """Return why a config's next training job must wait for its state, or None if the job can start."""
     if not trains_with_state(state, key):
         return None
+    if (wait := wait_for_orphans(state, key)) is not None:
+        return wait
     continued = state_to_continue(state, key)
     if continued is None:
         return _wait_for_lost_states(state, key)
@@ -128,11 +132,33 @@ def wait_for_state(state: State, key: str) -> Wait | None:
     for digest, subject in ((continued.digest, name), (continued.model, f"the model of {name}")):
         if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
             return Wait(
-                f"{subject} is stored only on {', '.join(holders)}, which cannot be reached",
+                f"{subject} is stored only on {_list_names(holders)}, which cannot be reached",
                 "start a node that has the file; or, to continue without the file, run `ringrift-node retire NODE` if "
                 f"the node is gone for good, or `ringrift-node artifacts remove {continued.digest[:12]}`",
             )
     return None
+
+
+def wait_for_orphans(state: State, key: str) -> Wait | None:
+    """Return why a config may have newer states than the cluster lists, such as after a restore, or None."""
+    reports = [(name, keys) for name, keys in (state.cluster.orphaned_states or {}).items() if name in state.peers]
+    if holders := [name for name, keys in reports if key in keys]:
+        return Wait(
+            f"training states from another cluster ID are kept as orphans on {_list_names(holders)}",
+            "run `ringrift-node artifacts register` to continue from the newest state, or "
+            f"`ringrift-node artifacts purge --kind {TRAINING_STATE} --config {key}` to discard the orphaned states",
+        )
+    if silent_nodes := [name for name, keys in reports if not keys]:
+        return Wait(
+            f"a newer training state may be on a node that has not reported its files since the restore "
+            f"({_list_names(silent_nodes)})",
+            "start each node, or run `ringrift-node retire NODE` if it is gone for good",
+        )
+    return None
+
+
+def _list_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:MAX_NAMED]) + (", ..." if len(names) > MAX_NAMED else "")
 
 
 def _wait_for_lost_states(state: State, key: str) -> Wait | None:

@@ -17,6 +17,9 @@ RECORDS = "records"
 #: The artifact kind of the directory that a training job leaves for the next one.
 TRAINING_STATE = "training-state"
 
+#: Precedes the ID of a job of another cluster in `Artifact.job`, because the ID may identify a different job here.
+RECOVERED = "recovered:"
+
 #: The prefix of holder names that denote object stores. Nodes that have the store's name as a label can access it.
 STORE = "store:"
 

@@ -29,6 +29,9 @@ class Cluster(Struct, frozen=True, gc=False):
     syncs: int = 0
     #: The IDs that the cluster had before each restore or recovery, oldest first.
     earlier_ids: Annotated[tuple[str, ...] | UnsetType, SinceLevel(5)] = UNSET
+    #: By node, the configs that have training states among its orphans. The tuple is empty for a node that has not
+    #: reported since a restore or recovery. A node that has reported no such state has no entry.
+    orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(5)] = UNSET
 
 
 class Setting(Struct, frozen=True, gc=False):

@@ -15,19 +15,23 @@ from click.testing import CliRunner
 from executors.agent.artifacts import bucket_audit
 from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
+from executors.storage.store import BlobError
 from ringrift_cluster.api.routes import orphans as routes
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.orphan_survey import build_registration_commands, merge_orphan_copies
 from ringrift_cluster.client import Client, Refused
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
+from ringrift_cluster.protocol.orphans import OrphanRegistration
 from statemachine.commands.artifacts import AddGames, AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.replica import ReplicaStatus, Stale
-from statemachine.schema.artifacts import Artifact
+from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.types import Evidence
 from tests.executors.memory import MemoryCluster, eventually
+from tests.statemachine.test_recovery import FIRST
 from tests.support import s3
 from tests.support.stores import EAGER, Node, Site, looked_after, site
 
@@ -134,6 +138,36 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
         assert (node.blobs.digests(), await listed(nodes)) == ({first, second}, {export})
 
     run(tmp_path, go)
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path, level: int) -> None:
+    async def go(nodes: Site) -> None:
+        old = join(nodes, "old")
+        model, training_state = promote(old, b"model"), old.blobs.add(b"state")
+        nodes.cluster.must(RegisterArtifact(training_state, 5, TRAINING_STATE, CONFIG, "s"))
+        models = nodes.cluster.state.models
+        models[model] = msgspec.structs.replace(models[model], state=training_state)
+        await check(old)
+        node = join(nodes, "new", level=level)
+        await check(node)
+        state = nodes.cluster.state
+        assert state.cluster.orphaned_states == ({"s": (CONFIG,)} if level == 5 else msgspec.UNSET)
+
+        await cli(nodes, "register")
+        await check(node)
+        assert not state.cluster.orphaned_states
+        assert state.models[model].state == (training_state if level == 5 else msgspec.UNSET)
+        assert await listed(nodes) == (set() if level == 5 else {training_state})
+
+    run(tmp_path, go)
+
+
+def test_an_origin_of_a_file_that_is_not_in_the_request_is_refused() -> None:
+    files = [{"digest": "ab" * 32, "size_bytes": 1, "artifact_kind": "games", "holders": ["s"]}]
+    assert type(*msgspec.convert({"files": files}, OrphanRegistration).commands()) is RegisterOrphan
+    with pytest.raises(msgspec.ValidationError, match="cdcd"):
+        msgspec.convert({"files": files, "origins": {"cd" * 32: {}}}, OrphanRegistration)
 
 
 def test_a_restored_cluster_keeps_the_newer_champion_even_over_its_quota(tmp_path: Path) -> None:
@@ -297,6 +331,25 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         await audit(node)
         assert keys(bucket) == {OWNER_OBJECT, first, f"{first}.json", second, f"{second}.json"}
         assert owner(bucket) == "restored"
+
+    run(tmp_path, go)
+
+
+def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_bucket(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_listing(_: S3ObjectStore) -> None:
+        raise BlobError("the bucket does not respond")
+
+    async def go(nodes: Site) -> None:
+        node = join(nodes, "restored", bucket=bucket, level=5)
+        nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
+        with monkeypatch.context() as patch:
+            patch.setattr(S3ObjectStore, "contents", fail_listing)
+            await audit(node)
+        assert nodes.cluster.state.cluster.orphaned_states == {"s": ()}
+        await audit(node)
+        assert not nodes.cluster.state.cluster.orphaned_states
 
     run(tmp_path, go)
 

@@ -61,7 +61,7 @@ from statemachine.commands.models import (
     ReproduceModel,
     RollbackModel,
 )
-from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -551,6 +551,14 @@ def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
         status=rng.choice(tuple(ModelStatus)),
         generation=rng.choice((None, 0, 40)),
     )
+    if state.cluster.feature_level >= 5:
+        yield ReportOrphanedStates(name, tuple(rng.sample(CONFIGS, rng.randrange(2))))
+        number, config = rng.randrange(9), rng.choice(CONFIGS)
+        model, training_state = digest_of(f"recovered model {number}"), digest_of(f"recovered state {number}")
+        origin = Origin(rng.randrange(2_000), "train.1", training_state, rng.choice((None, 5)))
+        yield RegisterOrphan2(model, 5, "model", (name,), config, status=rng.choice(tuple(ModelStatus)), origin=origin)
+        if rng.random() < 0.5:
+            yield RegisterOrphan2(training_state, 5, "training-state", (name,), config, origin=Origin(origin.seq))
 
 
 #: Generators of the commands and settings of feature level 2.

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TypeVar
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.agent.context import AgentContext
@@ -25,6 +26,22 @@ T = TypeVar("T")
 #: Maximum number of files per query, which keeps each read of the cluster state short.
 READ_BATCH = 2000
 POLL_S = 0.05
+
+
+def metadata_from_state(cluster_id: str, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
+    """Return the metadata to store next to each of the given files, omitting files that the cluster does not list."""
+    records = {}
+    for artifact in filter(None, map(state.artifacts.get, digests)):
+        model = state.models.get(artifact.digest)
+        training_state = state.artifacts.get(model.state or "") if model is not None else None
+        records[artifact.digest] = ArtifactMetadata(
+            cluster_id,
+            replace(artifact, holders=(), doubted=()),
+            model,
+            state.derivations.get(artifact.digest),
+            state_bytes=training_state.size_bytes if training_state is not None else UNSET,
+        )
+    return records
 
 
 class ClusterArtifactQueries:
@@ -79,20 +96,10 @@ class ClusterArtifactQueries:
         """Return the current metadata of the given files, omitting files that the cluster does not list."""
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
-            records |= await self.read(partial(self._metadata_from_state, digests[start : start + READ_BATCH]))
-        return records
-
-    def _metadata_from_state(self, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
-        return {
-            digest: ArtifactMetadata(
-                self.cluster_id,
-                replace(artifact, holders=(), doubted=()),
-                state.models.get(digest),
-                state.derivations.get(digest),
+            records |= await self.read(
+                partial(metadata_from_state, self.cluster_id, digests[start : start + READ_BATCH])
             )
-            for digest in digests
-            if (artifact := state.artifacts.get(digest)) is not None
-        }
+        return records
 
     async def models(self, holder: str) -> list[str]:
         """Return the digests of the models that a node or bucket stores."""

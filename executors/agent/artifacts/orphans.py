@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory
 from executors.agent.context import AgentContext
-from executors.storage.metadata import OrphanedCopy
-from statemachine.artifacts.orphans import LEVEL
-from statemachine.commands.orphans import ReportOrphans
+from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
+from statemachine.artifacts.orphans import LEVEL, ORIGIN_LEVEL
+from statemachine.commands.orphans import MAX_REPORTED_CONFIGS, ReportOrphanedStates, ReportOrphans
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.state import State
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,16 @@ class OrphanHolder(Protocol):
     async def purge(self, digests: Sequence[str]) -> list[str]: ...
 
 
+def build_state_report(state: State, node: str, orphans: Iterable[ArtifactMetadata]) -> ReportOrphanedStates | None:
+    """Return the command that reports the training states among a node's orphans, or None if the cluster knows them."""
+    if state.cluster.feature_level < ORIGIN_LEVEL or node not in state.peers:
+        return None
+    files = (orphan.artifact for orphan in orphans if orphan.artifact is not None)
+    configs = sorted({file.config for file in files if file.kind == TRAINING_STATE and file.config})
+    report = ReportOrphanedStates(node, tuple(configs[:MAX_REPORTED_CONFIGS]))
+    return None if (state.cluster.orphaned_states or {}).get(node) == (report.configs or None) else report
+
+
 class NodeOrphanTracker:
     """Tracks the orphans in a node's store and bucket. Use it from a single event loop."""
 
@@ -48,6 +59,9 @@ class NodeOrphanTracker:
         self.bucket = bucket
         #: Number of orphans in each store or bucket, as of the last report.
         self.counts: dict[str, int] = {}
+        #: By holder, the orphans whose metadata has been read, and the metadata of the training states among them.
+        self._examined: dict[str, set[str]] = {}
+        self._states: dict[str, dict[str, ArtifactMetadata]] = {}
 
     def holders(self) -> dict[str, OrphanHolder]:
         """Return the store and bucket, by name, once this node has scanned them for orphans."""
@@ -57,8 +71,27 @@ class NodeOrphanTracker:
         return {holder.name: holder for holder in holders}
 
     async def report(self) -> None:
-        """Update the orphan counts in the cluster state if they have changed. Raises ReplicaError."""
-        counts = {name: count for name, holder in self.holders().items() if (count := len(await holder.orphans()))}
+        """Update the orphans in the cluster state if they have changed. Raises BlobError, ReplicaError and OSError."""
+        orphans = {holder: await holder.orphans() for holder in self.holders().values()}
+        await self._report_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
+        # A report ends the wait after a restore, so it must not omit a bucket that could not be listed.
+        if self.bucket is not None and self.bucket.contents is None and self.bucket.trouble:
+            return
+        states = [record for holder, digests in orphans.items() for record in await self._find_states(holder, digests)]
+        if report := await self._cluster.read(lambda state: build_state_report(state, self._context.peer, states)):
+            await self._context.propose([report])
+
+    async def _find_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
+        """Return the metadata of the training states among a holder's orphans. Each file's metadata is read once."""
+        states = {digest: record for digest, record in self._states.get(holder.name, {}).items() if digest in digests}
+        new_digests = digests - self._examined.get(holder.name, set())
+        for orphan in await holder.describe(sorted(new_digests)) if new_digests else ():
+            if orphan.metadata.artifact is not None and orphan.metadata.artifact.kind == TRAINING_STATE:
+                states[orphan.digest] = orphan.metadata
+        self._examined[holder.name], self._states[holder.name] = set(digests), states
+        return list(states.values())
+
+    async def _report_counts(self, counts: dict[str, int]) -> None:
         for name, count in counts.items():
             if count > self.counts.get(name, 0):
                 log.warning("event=orphans_kept holder=%s files=%d", name, count)

@@ -56,9 +56,10 @@ async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcome
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
     to their artifact stores.
     """
-    for reason in (await feature_level_errors(call, body.files[:1])).values():
+    commands = body.commands()
+    for reason in (await feature_level_errors(call, commands)).values():
         raise Problem(Code.INVALID, reason)
-    return await commit_all(call, body.files)
+    return await commit_all(call, commands)
 
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=refuses("unreachable"))

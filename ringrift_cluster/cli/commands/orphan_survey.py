@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass, field
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import UNSET, Struct
+from msgspec.structs import asdict, replace
 
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.client import Client, ClientError
-from statemachine.commands.orphans import RegisterOrphan
-from statemachine.schema.artifacts import STORE
+from statemachine.commands import FEATURE_LEVELS
+from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2
+from statemachine.schema.artifacts import RECOVERED, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH, PeerStatus
 
 #: The order in which a model passes through its statuses between two promotions.
 _LIFECYCLE = (ModelStatus.CANDIDATE, ModelStatus.REJECTED, ModelStatus.CHAMPION, ModelStatus.FORMER)
+#: From this feature level on, `register` restores training states and the origins of files.
+ORIGIN_LEVEL = FEATURE_LEVELS[RegisterOrphan2]
 
 
 class OrphanedFile(Struct, frozen=True):
@@ -114,9 +117,16 @@ def _age_sort_key(file: OrphanedFile) -> tuple[int, int, str]:
     return (artifact.seq if artifact else 0, file.modified_ms, file.digest)
 
 
-def build_registration_commands(files: Iterable[OrphanedFile]) -> list[RegisterOrphan]:
+def select_files_to_register(files: Iterable[OrphanedFile], level: int = ORIGIN_LEVEL) -> list[OrphanedFile]:
+    """Return the files that `register` selects by default in a cluster at feature level `level`, oldest first."""
+    kinds = ("model", "games", TRAINING_STATE) if level >= ORIGIN_LEVEL else ("model", "games")
+    return sorted((file for file in files if file.kind in kinds and file.config), key=_age_sort_key)
+
+
+def build_registration_commands(files: Sequence[OrphanedFile], level: int = ORIGIN_LEVEL) -> list[RegisterOrphan]:
     """Build the commands for files with metadata. Only the latest champion of each config keeps that status."""
     commands = []
+    digests = {file.digest for file in files}
     champions: dict[str, tuple[int, str]] = {}
     for file in files:
         artifact, model = file.metadata.artifact, file.metadata.model
@@ -138,6 +148,8 @@ def build_registration_commands(files: Iterable[OrphanedFile]) -> list[RegisterO
             command = replace(command, status=model.status, generation=model.generation, kept=bool(model.kept))
             if model.status is ModelStatus.CHAMPION:
                 champions[file.config] = max(champions.get(file.config, (0, "")), (model.promoted_at_ms, file.digest))
+        if level >= ORIGIN_LEVEL:
+            command = RegisterOrphan2(**asdict(command), origin=_build_origin(artifact, file.metadata, digests))
         commands.append(command)
     return [
         replace(command, status=ModelStatus.FORMER)
@@ -145,3 +157,11 @@ def build_registration_commands(files: Iterable[OrphanedFile]) -> list[RegisterO
         else command
         for command in commands
     ]
+
+
+def _build_origin(artifact: Artifact, metadata: ArtifactMetadata, found_digests: Set[str]) -> Origin:
+    origin = Origin(artifact.seq, artifact.job.removeprefix(RECOVERED))
+    if (model := metadata.model) is None:
+        return origin
+    state_bytes = None if metadata.state_bytes is UNSET or model.state in found_digests else metadata.state_bytes
+    return replace(origin, seq=model.seq, state=model.state or None, missing_state_bytes=state_bytes)

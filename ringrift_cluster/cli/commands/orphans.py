@@ -12,9 +12,11 @@ from click.exceptions import Exit
 from msgspec import Struct
 
 from ringrift_cluster.cli.commands.orphan_survey import (
+    ORIGIN_LEVEL,
     OrphanedFile,
     OrphanSurveyResult,
     build_registration_commands,
+    select_files_to_register,
     survey_orphans,
 )
 from ringrift_cluster.cli.core.command import Argument, Option
@@ -24,6 +26,7 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 
 Digests = Annotated[list[str] | None, Argument(help="Only the files with these digests or digest prefixes.")]
@@ -71,7 +74,7 @@ def register(
     name: Annotated[str, Option(help="For files without metadata: the original file name.")] = "",
     dry_run: DryRun = False,
 ) -> None:
-    """Register the models and games of other clusters. They keep their config and provenance.
+    """Register the models, training states and games of other clusters. They keep their config and provenance.
 
     Files of other kinds are registered only if you specify their digests. Files without metadata also need --kind and
     --config, and games need --games.
@@ -85,8 +88,9 @@ def register(
         )
     result = _run_orphan_survey(call, "")
     files = _filter_orphans(result.files, digests)
+    level = call.client.status().feature_level
     if not digests:
-        files = [file for file in files if file.kind in ("model", "games") and file.config]
+        files = select_files_to_register(files, level)
     for file in files:
         if is_described and file.kind:
             raise fail(f"{file.digest[:12]} has metadata; register it without --kind and --config.", EXIT_USAGE)
@@ -95,7 +99,7 @@ def register(
     commands = (
         [_build_manual_registration(file, kind, config, games, name) for file in files]
         if is_described
-        else build_registration_commands(files)
+        else build_registration_commands(files, level)
     )
     rejected = {} if dry_run else _register_orphans(call, commands)
     registered = [file for file in files if file.digest not in rejected]
@@ -105,6 +109,12 @@ def register(
     )
     if not dry_run:
         _print_promotion_hint(call, [command for command in commands if command.digest not in rejected])
+    if level < ORIGIN_LEVEL and any(file.kind == TRAINING_STATE for file in result.files):
+        _print_notice(
+            f"training continues from orphaned training states only if they are registered at feature level "
+            f"{ORIGIN_LEVEL}; do not purge them, but run `ringrift-node feature-level {ORIGIN_LEVEL}` and repeat this "
+            "command"
+        )
     if remaining := len(result.files) - len(files):
         _print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
     for reason in dict.fromkeys(rejected.values()):
@@ -161,8 +171,10 @@ def purge(
     if unclaimed := [holder for holder in holders if holder in result.unclaimed]:
         raise fail(f"{unclaimed[0]} belongs to another cluster; claim it, or select a --node.", EXIT_REFUSED)
     models = format_count(sum(file.kind == "model" for file in files), "model")
+    states = format_count(sum(file.kind == TRAINING_STATE for file in files), "training state")
     unknown = sum(not file.kind for file in files)
-    _confirm(call, f"Permanently delete {_total(files)}, including {models} and {unknown} of unknown kind", yes=yes)
+    question = f"Permanently delete {_total(files)}, including {models}, {states} and {unknown} of unknown kind"
+    _confirm(call, question, yes=yes)
     deleted: set[str] = set()
     for holder in holders:
         held = [file.digest for file in files if holder in file.holders]

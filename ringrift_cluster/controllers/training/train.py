@@ -42,7 +42,7 @@ from statemachine.artifacts.removals import training_with_preprocessing
 from statemachine.commands import FEATURE_LEVELS, Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
-from statemachine.models.training_states import state_to_continue, trains_with_state, wait_for_state
+from statemachine.models.training_states import state_to_continue, trains_with_state, wait_for_orphans, wait_for_state
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -58,7 +58,7 @@ MAX_FILES = 1_000
 BUCKET_CAPACITY = 4
 #: Prefix of the unique name of the last stage after training, which delays the next training job.
 AFTER_TRAINING = "after-training"
-OUTDATED_STATE_REASON = "it does not start from the newest training state"
+OUTDATED_STATE_REASON = "it might not start from the newest training state"
 
 
 def queue_training(state: State) -> list[Command]:
@@ -208,8 +208,8 @@ def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
 def _cancel_if_outdated(state: State, training: Work) -> list[Command]:
     """Cancel a training item, even a running one, whose result would displace a newer state than its own input.
 
-    The newer state may come from a node that has returned or from a branch, or the item may be an old one that an
-    operator has retried.
+    The newer state may come from a node that has returned or from a branch. The item may also be an old one that was
+    restored from a backup or retried by an operator.
     """
     if training.spec.work_type != "training" or not _has_outdated_state(state, training):
         return []
@@ -221,6 +221,8 @@ def _has_outdated_state(state: State, training: Work) -> bool:
     key = training.spec.config
     if not trains_with_state(state, key):
         return False
+    if wait_for_orphans(state, key) is not None:
+        return True
     continued = state_to_continue(state, key)
     if continued is None or continued.is_forked:
         return False

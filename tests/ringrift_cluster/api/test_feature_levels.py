@@ -13,7 +13,7 @@ from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import RecordRating, RefuseModel
-from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import JoinEphemeralPeer
 from statemachine.commands.plans import ForfeitMatch, StartPlan
 from statemachine.commands.populations import EndRound
@@ -84,5 +84,5 @@ def test_every_gated_command_has_a_description() -> None:
         AddWork3,
         PlaceGang,
     }
-    of_agents = {ReportMemberReady, ReportOrphans, ReportCheckpointProblem, JoinEphemeralPeer}
+    of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
     assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}

@@ -1,0 +1,209 @@
+"""Which training state a config continues, and when its training waits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from statemachine.alarms.current import active_alarms
+from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.models import PromoteModel, ReproduceModel, RollbackModel
+from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphanedStates
+from statemachine.commands.peers import LeavePeer, RemovePeer
+from statemachine.commands.populations import EndRound, Round, StartPopulation
+from statemachine.errors import Code
+from statemachine.models.training_states import state_to_continue, wait_for_state
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.peers import SSH
+from statemachine.types import Evidence, Input, Output
+from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
+from tests.statemachine.test_recovery import anew
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    Step,
+    bound,
+    completed,
+    digest_of,
+    game_config,
+    given,
+    item,
+    model_file,
+    node,
+    ran,
+    template,
+)
+
+BRANCH, OTHER_CONFIG = f"{CONFIG}.fork", "hex8_2p"
+START_BRANCH = StartBranches((BranchSpec(BRANCH, CONFIG, "fork"),))
+
+
+def new_cluster(*steps: Step, level: int = 5) -> Cluster:
+    return given(RaiseFeatureLevel(level), template(state=True), game_config(), node("a"), *steps)
+
+
+def state_digest(number: int) -> str:
+    return digest_of(f"state {number}")
+
+
+def state_file(number: int) -> Output:
+    return Output("state", state_digest(number), 10, TRAINING_STATE)
+
+
+def training(number: int, config: str = CONFIG, *, start: int = 0, has_state: bool = True) -> tuple[Step, ...]:
+    """Return steps that train the model `number`, optionally from the state `start`."""
+    inputs = (Input("state", state_digest(start)),) if start else ()
+    outputs = (model_file(str(number)), *([state_file(number)] if has_state else []))
+    return ran(item(f"training-{config}-g{number}-0", "training", config, inputs=inputs), counts={}, outputs=outputs)
+
+
+def promotion(number: int, config: str = CONFIG) -> Step:
+    evidence = Evidence("operator", note="stronger")
+    return lambda cluster: PromoteModel(
+        config, digest_of(str(number)), cluster.state.index.champions.get(config, ""), evidence
+    )
+
+
+def continued(cluster: Cluster, config: str = CONFIG) -> tuple[str, str] | None:
+    stored = state_to_continue(cluster.state, config)
+    return (stored.digest, stored.model) if stored is not None else None
+
+
+def pair(state: int, model: int) -> tuple[str, str]:
+    return state_digest(state), digest_of(str(model))
+
+
+def waiting_count(cluster: Cluster) -> int:
+    return sum(alarm.count for alarm in active_alarms(cluster.state) if alarm.kind == "training_state_unavailable")
+
+
+def recovered_state(number: int) -> RegisterOrphan2:
+    origin = Origin(1_000 * number, f"training-{CONFIG}-g{number}-0.1")
+    return RegisterOrphan2(state_digest(number), 10, TRAINING_STATE, ("a",), CONFIG, origin=origin)
+
+
+def recovered_model(number: int, status: ModelStatus = ModelStatus.CANDIDATE, **fields: Any) -> RegisterOrphan2:
+    origin = Origin(1_000 * number + 1, "export.1", **{"state": state_digest(number), **fields})
+    return RegisterOrphan2(digest_of(str(number)), 10, "model", ("a",), CONFIG, status=status, origin=origin)
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_a_champion_without_state_starts_a_new_line_unless_its_job_had_an_input_state(level: int) -> None:
+    cluster = new_cluster(*training(1), *training(2, start=1, has_state=False), promotion(2), level=level)
+    assert continued(cluster) == pair(1, 2)
+    cluster.do(*training(3, has_state=False), promotion(3))
+    assert (continued(cluster), waiting_count(cluster)) == (None, 0)
+    cluster.do(RollbackModel(CONFIG, digest_of("2"), digest_of("3"), "weaker"))
+    assert continued(cluster) == pair(1, 2)
+
+
+def test_a_late_export_does_not_make_its_state_the_newest() -> None:
+    first = item(f"training-{CONFIG}-g1-0", "training", params={NEXT_ITEM: "export"})
+    cluster = new_cluster(*ran(first, counts={}, outputs=(state_file(1),)))
+    assert continued(cluster) == (state_digest(1), "")
+    cluster.do(*training(2, start=1))
+    cluster.do(*ran(item("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),)))
+    assert cluster.state.models[digest_of("1")].state == state_digest(1)
+    assert continued(cluster) == pair(2, 2)
+
+
+def test_the_state_of_a_reproduction_is_not_continued() -> None:
+    cluster = new_cluster(*training(1), *training(2, start=1))
+    cluster.do(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), bound("again", "a"))
+    cluster.do(completed("again", counts={}, outputs=(model_file("9"), state_file(9))))
+    assert cluster.state.models[digest_of("9")].state == state_digest(9)
+    assert continued(cluster) == pair(2, 2)
+
+
+def test_a_take_over_continues_the_state_of_the_branch_until_it_is_undone() -> None:
+    cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
+    assert continued(cluster, BRANCH) == pair(1, 1)
+    cluster.do(*training(2, BRANCH, start=1), promotion(2, BRANCH), *training(3, start=1))
+    cluster.do(TakeOverBranch(BRANCH, "better"))
+    assert continued(cluster) == pair(2, 2)
+    cluster.do(TakeBackBranch(BRANCH, "worse"))
+    assert (continued(cluster), continued(cluster, BRANCH)) == (pair(3, 3), pair(2, 2))
+
+
+def test_a_restarted_member_of_a_population_continues_the_state_of_the_strongest() -> None:
+    weakest, strongest = f"{CONFIG}.group-1", f"{CONFIG}.group-2"
+    members = tuple(BranchSpec(name, CONFIG, "group", {"training.games_between": "9"}) for name in (weakest, strongest))
+    population = StartPopulation(members, {"training.games_between": "1..9"}, 10**9, 1)
+    cluster = new_cluster(*training(1), promotion(1), population)
+    cluster.do(*training(2, strongest, start=1), promotion(2, strongest), *training(3, weakest, start=1))
+    cluster.do(EndRound(f"{CONFIG}.group", Round(1, weakest=weakest, strongest=strongest)))
+    assert continued(cluster, weakest) == pair(2, 2)
+
+
+def test_a_branch_that_starts_anew_has_no_state_and_does_not_wait() -> None:
+    cluster = new_cluster(*training(1), promotion(1), StartBranches((BranchSpec(BRANCH, CONFIG, "fork", anew=True),)))
+    assert (continued(cluster, BRANCH), waiting_count(cluster)) == (None, 0)
+
+
+def test_training_waits_for_unreachable_and_lost_states_until_they_are_removed() -> None:
+    cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
+    assert waiting_count(cluster) == 0
+    cluster.do(LeavePeer("a", 1))
+    assert (continued(cluster), waiting_count(cluster)) == (pair(1, 1), 2)
+    cluster.do(RemovePeer("a"))
+    assert (continued(cluster), waiting_count(cluster)) == (None, 2)
+    cluster.do(RemoveArtifacts("lost", (state_digest(1),)))
+    assert (continued(cluster), waiting_count(cluster)) == (None, 0)
+
+
+def test_a_lost_model_does_not_delay_training() -> None:
+    cluster = new_cluster(*training(1), DropHolder(digest_of("1"), "a"))
+    assert (continued(cluster), waiting_count(cluster)) == (pair(1, 1), 0)
+
+
+def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_removed() -> None:
+    cluster = anew(new_cluster(game_config(OTHER_CONFIG), node("b"), node("c"), replace(node("host"), role=SSH)))
+    cluster.do(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
+    assert waiting_count(cluster.restored()) == 2
+    cluster.do(LeavePeer("c", 1), RemovePeer("c"))
+    assert (waiting_count(cluster), wait_for_state(cluster.state, OTHER_CONFIG)) == (1, None)
+    cluster.do(ReportOrphanedStates("b"))
+    assert (waiting_count(cluster), cluster.state.cluster.orphaned_states) == (0, UNSET)
+    cluster.refuses(ReportOrphanedStates("c"), Code.NOT_FOUND)
+
+
+def test_a_config_that_trains_without_state_does_not_wait_after_a_restore() -> None:
+    assert waiting_count(anew(new_cluster(template()))) == 0
+
+
+def test_a_restore_below_level_5_records_no_missing_reports() -> None:
+    assert anew(new_cluster(level=4)).state.cluster.orphaned_states is UNSET
+
+
+@pytest.mark.parametrize("numbers", [(2, 3), (3, 2)])
+def test_the_newest_recovered_state_is_continued_whatever_the_order_of_registration(numbers: tuple[int, int]) -> None:
+    cluster = new_cluster(*training(1))
+    for number in numbers:
+        cluster.do(recovered_model(number), recovered_state(number))
+    cluster.do(promotion(2))
+    assert continued(cluster.restored()) == pair(3, 3)
+    cluster.do(*training(5, start=3), recovered_state(2))
+    assert continued(cluster) == pair(5, 5)
+
+
+def test_an_old_champion_without_state_that_is_recovered_last_starts_no_new_line() -> None:
+    cluster = new_cluster(recovered_state(2), recovered_model(1, ModelStatus.CHAMPION, state=None))
+    assert cluster.state.index.champions == {CONFIG: digest_of("1")}
+    assert continued(cluster) == (state_digest(2), "")
+
+
+def test_training_waits_if_a_model_is_recovered_without_its_state() -> None:
+    cluster = new_cluster(recovered_model(1, ModelStatus.CHAMPION, missing_state_bytes=10))
+    assert (continued(cluster), waiting_count(cluster)) == (None, 1)
+    cluster.do(recovered_state(1))
+    assert (continued(cluster), waiting_count(cluster)) == (pair(1, 1), 0)
+
+
+def test_only_a_model_can_be_registered_with_a_state() -> None:
+    new_cluster().refuses(replace(recovered_model(1), artifact_kind="games"), Code.INVALID, "games")
