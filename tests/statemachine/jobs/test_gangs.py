@@ -175,6 +175,13 @@ def test_a_preempted_member_is_not_a_failure_of_its_node(error_class: str, failu
     assert [cluster.state.peers[name].failures for name in "ab"] == [0, failures]
 
 
+def test_only_the_first_of_two_silent_nodes_is_the_cause_of_the_stop() -> None:
+    cluster, _, _ = running()
+    cluster.after(TIMING.suspect_after_ms)
+    assert desired_states(cluster) == ["stop", "stop"]
+    assert [bool(member.gang and member.gang.failure) for member in latest_members(cluster, "w")] == [True, False]
+
+
 @pytest.mark.parametrize("after_agent_restart", [False, True])
 def test_members_with_different_checkpoints_do_not_start(after_agent_restart: bool) -> None:
     cluster = queued(placed("w", "a", "b"))
