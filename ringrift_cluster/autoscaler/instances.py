@@ -14,10 +14,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import policy as scaling_policy
-from ringrift_cluster.autoscaler.costs import MIN_JOIN_TIMEOUT_MS, is_node_alive
+from ringrift_cluster.autoscaler.costs import is_node_alive
 from statemachine.accounting import costs
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rental_use import live_jobs
 from statemachine.nodes.rentals import STEM
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Machine, Rentals, Rented
@@ -31,8 +30,6 @@ MIN_ABSENT_LISTINGS = 3
 DESTROY_RETRY_DELAY_MS = 60_000
 #: Time that the jobs on a machine are given to finish when the budget runs out.
 DRAIN_DEADLINE_MS = 900_000
-#: Deadline of a drain that waits only for jobs that hang in their preparation.
-HUNG_DRAIN_DEADLINE_MS = 60_000
 
 
 class ProviderInstance(Struct, frozen=True):
@@ -243,12 +240,8 @@ def _next_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> Dr
     peer = state.peers.get(name)
     if peer is None:
         return None
-    jobs = live_jobs(state, name)
-    deadline_ms = DRAIN_DEADLINE_MS if hurry else 0
-    if jobs and all(not job.started_at_ms and state.now_ms - job.granted_at_ms >= MIN_JOIN_TIMEOUT_MS for job in jobs):
-        deadline_ms = HUNG_DRAIN_DEADLINE_MS
-    needs_deadline = bool(jobs and deadline_ms and not peer.drain_deadline_ms)
-    return DrainNode(reason, deadline_ms) if needs_deadline or not peer.draining else None
+    needs_deadline = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
+    return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0) if needs_deadline or not peer.draining else None
 
 
 def inventory_mismatch_warnings(

@@ -8,6 +8,7 @@ and `machine_types` draws the conclusions about their types.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import takewhile
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -28,8 +29,8 @@ from statemachine.work.eligibility import placement_obstacle
 
 #: Time that a new node is given to become able to accept the waiting work.
 READY_TIMEOUT_MS = 600_000
-#: Failed jobs belong to one series if the pauses between them are shorter than this.
-MAX_FAILURE_GAP_MS = 1_800_000
+#: Failures count against a machine if there were this many in a row, and the latest is this recent.
+MIN_FAILED_JOBS, RECENT_FAILURE_MS = 3, 1_800_000
 #: Maximum length of a reason, which can quote a job's error.
 MAX_REASON_CHARS = 300
 
@@ -121,15 +122,25 @@ class _Machine:
         """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
         ends_unused = self.is_ending and not self.has_worked
         is_overdue = self._unused_ms >= timeout_ms
-        if ends_unused or is_overdue:
+        if not (ends_unused or is_overdue or (not self.has_worked and self._is_late())):
+            return None
+        failed_jobs = self._failed_jobs()
+        failing_programs = self._wanted_programs(failed_jobs)
+        if failing_programs:
+            failing_ms = self._state.now_ms - min(job.granted_at_ms for job in failed_jobs)
             # A job that has just started gets the time to prove itself.
-            min_duration_ms = 0 if ends_unused else timeout_ms + MIN_USEFUL_RUN_MS * self._is_running
-            if verdict := self._failing_jobs_verdict(min_duration_ms):
-                return verdict
-        may_be_judged = ends_unused or is_overdue or (not self.has_worked and self._is_late())
-        if may_be_judged and not self._live_jobs and (obstacles := list(self._obstacles())):
-            return self._build_verdict(obstacles[0][1], self._programs_that_fit([demand for demand, _ in obstacles]))
-        if ends_unused and self._demands and not self._live_jobs:
+            has_failed_for_long = failing_ms >= timeout_ms + (MIN_USEFUL_RUN_MS if self._is_running else 0)
+            if ends_unused or (has_failed_for_long and len(failed_jobs) >= MIN_FAILED_JOBS):
+                cause = failed_jobs[0].error or failed_jobs[0].reason
+                reason = f"its jobs failed or did not start for {failing_ms // 60_000} min, most recently with: {cause}"
+                return self._build_verdict(reason, failing_programs)
+        if self._live_jobs:
+            return None
+        if obstacles := list(self._obstacles()):
+            programs = self._programs_that_fit([demand for demand, _ in obstacles])
+            # A verdict about the size alone would hide the failing jobs, and the type would be launched for them again.
+            return self._build_verdict(obstacles[0][1], programs) if programs or not failing_programs else None
+        if ends_unused and self._demands:
             return self._build_verdict("it ended before it had run a job", self._programs_that_fit(self._demands))
         return None
 
@@ -168,26 +179,20 @@ class _Machine:
             if node is None or can_run(self._state, node, demand.work_type, demand.needs)
         }
 
-    def _failing_jobs_verdict(self, min_duration_ms: int) -> Verdict | None:
-        """Return a verdict if jobs have failed or hung for this long, and their work is still unfinished."""
+    def _failed_jobs(self) -> list[Job]:
+        """Return the jobs that were wasted since the last useful job, latest first, unless the failures have ceased."""
+        now_ms = self._state.now_ms
+        jobs = takewhile(
+            lambda job: job.finished_at_ms >= now_ms - self._unused_ms, wasted_jobs(self._state, self._name)
+        )
+        failed_jobs = [job for job in jobs if not _waited_for_gang(job)]
+        return failed_jobs if failed_jobs and now_ms - failed_jobs[0].finished_at_ms < RECENT_FAILURE_MS else []
+
+    def _wanted_programs(self, jobs: Sequence[Job]) -> set[Program]:
+        """Return the programs of those jobs whose item is unfinished, or for which other items are waiting."""
         state = self._state
-        jobs = [job for job in self._live_jobs if not _waits_for_gang(job)]
-        since_ms = min((job.granted_at_ms for job in jobs), default=state.now_ms)
-        for job in wasted_jobs(state, self._name):
-            if job.finished_at_ms < max(since_ms - MAX_FAILURE_GAP_MS, state.now_ms - self._unused_ms):
-                break
-            if not _waits_for_gang(job):
-                jobs.append(job)
-                since_ms = min(since_ms, job.granted_at_ms)
-        programs = {program_of_job(state, job) for job in jobs if state.work[job.work].status in OPEN_WORK}
-        if not programs or state.now_ms - since_ms < min_duration_ms:
-            return None
-        error = next(
-            (f"the last error was: {job.error}" for job in jobs if job.error), "no job finished its preparation"
-        )
-        return self._build_verdict(
-            f"its jobs made no progress for {(state.now_ms - since_ms) // 60_000} min; {error}", programs
-        )
+        programs = {program_of_job(state, job) for job in jobs} & {demand.program for demand in self._demands}
+        return programs | {program_of_job(state, job) for job in jobs if state.work[job.work].status in OPEN_WORK}
 
     def _build_verdict(self, reason: str, programs: Collection[Program]) -> Verdict:
         return Verdict(reason[:MAX_REASON_CHARS], tuple(sorted(programs)), cost_cents(self._rental, self._unused_ms))
@@ -197,6 +202,6 @@ def program_of_job(state: State, job: Job) -> Program:
     return Program(job.work_type, state.work[job.work].spec.template, job.version or "")
 
 
-def _waits_for_gang(job: Job) -> bool:
+def _waited_for_gang(job: Job) -> bool:
     """Check whether a job reached its gang's start barrier and was held there by another member."""
     return bool(job.gang and job.gang.ready and not job.started_at_ms)

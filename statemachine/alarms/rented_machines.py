@@ -152,7 +152,8 @@ def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int) ->
     is_unfit = record is not None and name in record.released
     if rental.node != "joined" or is_unfit or has_failed_job or state.index.live_jobs_of(name):
         return False
-    # Machines are terminated one at a time.
-    policy = state.autoscaling
-    turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * len(state.rentals.machines)
+    # Machines are terminated one at a time, so a machine may wait for all that have existed since its last job.
+    policy, since_ms = state.autoscaling, state.now_ms - waited_ms
+    machine_count = sum(not other.gone or other.billed_ms > since_ms for other in state.rentals.machines.values())
+    turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
     return bool(rental.ending_ms) or (not policy.failed_checks and waited_ms < turn_ms)

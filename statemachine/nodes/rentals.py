@@ -22,10 +22,11 @@ def machine_name_prefix(cluster_id: str) -> str:
 def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
     """Return the name prefixes that this cluster gave its machines before it was restored or recovered.
 
-    Below feature level 5 the earlier IDs are not recorded, and only the names of the known machines reveal them.
+    Below feature level 5 the earlier IDs are not recorded, and only the names of known machines reveal them. Price
+    histories keep those names for days after the machines are gone.
     """
     rented_names = {name for name, machine in state.machines().items() if machine.rented is not None}
-    names = (name for name in rented_names | state.rentals.machines.keys() if name.startswith(STEM))
+    names = (name for name in {*rented_names, *state.rentals.machines, *state.prices} if name.startswith(STEM))
     prefixes = {name.rpartition("-")[0] + "-" for name in names if name.count("-") == 2}
     prefixes.update(map(machine_name_prefix, state.cluster.earlier_ids or ()))
     return tuple(sorted(prefixes - {machine_name_prefix(cluster_id)}))

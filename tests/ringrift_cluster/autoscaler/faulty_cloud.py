@@ -25,8 +25,9 @@ from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnava
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
-from statemachine.commands.work import CancelWork
+from statemachine.commands.work import CancelWork, PlaceWork
 from statemachine.replica import NoLeader, Proposed, ReplicaStatus
 from statemachine.settings import Autoscaling, Timing
 from statemachine.types import Beat
@@ -249,6 +250,7 @@ class Site:
         for one in running:
             if one.joins <= world.now and one.name not in state.peers:
                 self.log.run(node(one.name))
+                self._run_first_job(one.name)
                 one.joined = True
         alive = {"n", *(one.name for one in running if one.joins <= world.now)}
         self.log.run(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(alive & state.peers.keys()))))
@@ -260,6 +262,13 @@ class Site:
             self._work += len(names)
         elif self._waiting and world.chance(STEP_S * len(alive) / (10 * MINUTE_S)):
             self.log.run(CancelWork(self._waiting.popleft()))
+
+    def _run_first_job(self, name: str) -> None:
+        """Complete one job on a new node. The autoscaler would otherwise suspend its type, because it runs nothing."""
+        work = f"first-{self.log.machine.index}"
+        self.log.run(item(work, "report", template="run"), PlaceWork(work, name, 1))
+        job = self.log.machine.state.jobs[f"{work}.1"]
+        self.log.run(ReportJob(job.job, job.fence, "running"), CompleteJob(job.job, job.fence))
 
     def _kill_leader(self) -> None:
         """Kill the leader at an arbitrary point. Another voter takes over, possibly after a delay, and the old leader

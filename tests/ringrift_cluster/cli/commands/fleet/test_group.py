@@ -27,6 +27,7 @@ from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.settings import Machine, Rental, Rentals
+from statemachine.settings.cluster import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
 from tests.support.feeding import Voter, services_of
 from tests.support.messages import mentions, raises_with
@@ -38,9 +39,15 @@ hosts:
   gpu-1: {ssh_host: 10.0.0.1, ssh_user: root, gpu: 8x RTX 4090, nat_blocked: true}
   gpu-2: {ssh_host: 10.0.0.2, status: retired, vast_instance_id: 17}
 """
-FACTS = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=3)
 #: Autoscaler observations: an untracked machine, and a machine type whose nodes fail to join.
 RENTALS = Rentals({"rented-0badcafe": Rental("", 0, 0)}, {}, {"l4": 2, "cpu": 1})
+#: From feature level 5: a machine of an earlier cluster ID, and a machine type whose nodes have no GPU.
+LATER_RENTALS = Rentals(
+    {"rented-5c0e1f7a-1": Rental("", 0, 0)},
+    types={
+        "t4": MachineTypeRecord(MachineSize(gpus=1), (MachineReport("rented-1", 0, MachineSize()),), blocked="training")
+    },
+)
 
 
 @pytest.fixture
@@ -51,10 +58,11 @@ def level() -> int:
 @pytest.fixture
 def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
     voter = Voter("a", tmp_path)
-    joined = (JoinPeer(name, 1, "boot", "follower", "", FACTS) for name in ("gpu-1", "gpu-9"))
+    facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=max(level, 3))
+    joined = (JoinPeer(name, 1, "boot", "follower", "", facts) for name in ("gpu-1", "gpu-9"))
     voter.run(*joined, RaiseFeatureLevel(level))
     if level >= 3:
-        voter.run(setting("rentals", RENTALS))
+        voter.run(setting("rentals", LATER_RENTALS if level >= 5 else RENTALS))
     services = services_of(voter, {"a": "http://127.0.0.1:1"})
     services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
     with served(create_app(services)) as url:
@@ -136,6 +144,21 @@ def test_operator_can_retry_a_suspended_machine_type(fleet: Callable[..., str]) 
     said = fleet("scaling", "--retry", "l4")
     assert mentions(said, "5 40 900")
     fleet("scaling", "--retry", "l4", code=5)
+
+
+@pytest.mark.parametrize("level", [5])
+def test_operator_can_retry_a_type_that_was_too_small(fleet: Callable[..., str]) -> None:
+    assert mentions(fleet("scaling", "--retry", "l4", code=5), "l4 t4")
+    fleet("scaling", "--retry", "t4")
+    fleet("scaling", "--retry", "t4", code=5)
+
+
+@pytest.mark.parametrize("level", [5])
+def test_operator_can_terminate_a_machine_of_an_earlier_cluster_id(fleet: Callable[..., str]) -> None:
+    fleet("terminate", "rented-89abcdef-1", code=1)
+    fleet("terminate", "rented-5c0e1f7a-1")
+    (row,) = json.loads(fleet("list", "--json"))["machines"]
+    assert (row["name"], bool(row["machine"]["rented"]["ending"])) == ("rented-5c0e1f7a-1", True)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,122 @@
+"""Which jobs count as use of a rented machine, and the alerts about machines and types that run nothing."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.alarms.current import active_alarms
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.nodes.rental_use import HOUR_MS, unused_ms
+from statemachine.nodes.rentals import earlier_name_prefixes, without_judgement
+from statemachine.query_results import Alarm
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
+from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
+from statemachine.types import VoterInfo
+from tests.statemachine.invariants import check_indexes
+from tests.support.messages import mentions, numbers_in
+from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, setting, started, template
+
+NAME, MINUTE_MS = "rented-5c0e1f7a-1", 60_000
+RENTED, RENTAL = Rented("l4", 60), Rental("l4", 60, 0, "joined")
+OFFERED = MachineSize(4, 16 << 30, 1 << 50, 1, 24 << 30, ("fast",))
+
+
+def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> Cluster:
+    records = (
+        setting(f"machine/{NAME}", Machine(rented=RENTED)),
+        setting("rentals", Rentals({NAME: rental}, types=types)),
+    )
+    return given(RaiseFeatureLevel(5), template(), node(NAME), item("x"), *records)
+
+
+def alerts(cluster: Cluster) -> dict[str, Alarm]:
+    return {alarm.kind: alarm for alarm in active_alarms(cluster.state)}
+
+
+@pytest.mark.parametrize(
+    ("minutes", "ending", "is_useful"),
+    [
+        (1, completed("x"), True),
+        (1, failed("x", "preempted"), True),
+        (1, failed("x", "infrastructure"), False),
+        (10, failed("x", "infrastructure"), True),
+        (1, None, False),
+        (10, None, True),
+    ],
+)
+def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is_useful: bool) -> None:
+    cluster = rented_cluster()
+    cluster.do(bound("x", NAME), started("x"))
+    cluster.after(minutes * MINUTE_MS, beating=[NAME])
+    cluster.do(*filter(None, [ending]))
+    assert unused_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
+    check_indexes(cluster.state)
+
+
+def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() -> None:
+    cluster = rented_cluster(replace(RENTAL, ending_ms=HOUR_MS))
+    cluster.after(MINUTE_MS, beating=[NAME]).do(bound("x", NAME), failed("x", "infrastructure"))
+    assert "idle_machines" in alerts(cluster.after(HOUR_MS))
+
+
+def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted() -> None:
+    cluster = rented_cluster()
+    cluster.do(setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x"))
+    cluster.after(3 * MINUTE_MS, beating=[NAME])
+    assert (cluster.state.index.useful_jobs, unused_ms(cluster.state, NAME, RENTED, RENTAL)) == ({}, MINUTE_MS)
+
+
+@pytest.mark.parametrize(
+    ("changes", "failed_checks", "is_reported"),
+    [
+        ({}, 5, True),
+        ({}, 0, False),
+        ({"node": "awaited"}, 0, True),
+        ({"ending_ms": HOUR_MS}, 5, False),
+        ({"cents": 0}, 5, False),
+        ({"queued_ms": 1}, 5, False),
+    ],
+)
+def test_a_paid_machine_is_reported_after_an_idle_hour(
+    changes: dict[str, Any], failed_checks: int, is_reported: bool
+) -> None:
+    cluster = rented_cluster(replace(RENTAL, **changes))
+    cluster.do(setting("autoscaling", Autoscaling(failed_checks=failed_checks)))
+    assert "idle_machines" not in alerts(cluster.after(59 * MINUTE_MS))
+    alarm = alerts(cluster.after(2 * MINUTE_MS)).get("idle_machines")
+    assert (alarm is not None) is is_reported
+    assert alarm is None or {61, 60} <= numbers_in(alarm.headline)
+
+
+@pytest.mark.parametrize(
+    ("size", "words"),
+    [
+        (replace(OFFERED, gpu_memory_bytes=23_034 << 20), "24576 23034"),
+        (replace(OFFERED, labels=()), "fast"),
+        (replace(OFFERED, disk_bytes=1 << 30), "1024"),
+    ],
+)
+def test_the_alert_about_a_small_type_names_the_amounts_and_the_cost(size: MachineSize, words: str) -> None:
+    reports = tuple(MachineReport(f"rented-{n}", n, size, was_too_small=True) for n in (1, 2))
+    record = MachineTypeRecord(OFFERED, reports, wasted_cents=77)
+    assert mentions(alerts(rented_cluster(l4=record))["unsuitable_machines"].sentence, f"l4 77 {words}")
+    assert not alerts(rented_cluster(l4=replace(record, reports=reports[:1])))
+
+
+def test_two_failures_of_one_program_raise_an_alert_until_the_type_is_retried() -> None:
+    failures = tuple(MachineFailure(f"rented-{n}", n, "training", "no driver", 0) for n in (1, 2))
+    record = MachineTypeRecord(OFFERED, failures=failures)
+    alarm = alerts(rented_cluster(l4=record))["unsuitable_machines"]
+    assert ("no driver" in alarm.sentence, "no driver" in alarm.headline) == (True, False)
+    assert not alerts(rented_cluster(l4=replace(record, failures=(failures[0], replace(failures[1], program="other")))))
+    assert without_judgement(without_judgement(record)) == MachineTypeRecord(OFFERED, ignored_before_ms=3)
+
+
+def test_earlier_name_prefixes_come_from_the_recorded_ids_and_the_known_machines() -> None:
+    cluster = rented_cluster()
+    assert earlier_name_prefixes(cluster.state, "5c0e1f7a99") == ()
+    cluster.machine.begin_new_cluster("0123456789", VoterInfo("a", "127.0.0.1:1"), "restore", "abcdef0123")
+    assert earlier_name_prefixes(cluster.state, "0123456789") == ("rented-5c0e1f7a-", "rented-abcdef01-")
