@@ -174,8 +174,9 @@ nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
 	$(BIN)/python -m pytest -q tests/cluster/test_nat.py
 	$(LONG_TESTS)
 
-chaos: $(STAMP) ## run 500 jobs while killing nodes, their disks, shims and jobs (SEED=1 ARGS="--jobs 500")
+chaos: $(STAMP) ## run 500 jobs while killing nodes, disks, shims and jobs, then train with state through faults (SEED=1 ARGS="--jobs 500")
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.chaos.training --seed $(SEED))
 	$(LONG_TESTS)
 
 sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes

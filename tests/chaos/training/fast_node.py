@@ -1,0 +1,30 @@
+"""`ringrift-node` with shorter values for the delays that no setting changes, so that an outage takes seconds."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest.mock import patch
+
+from executors.agent.context import AgentOptions
+from ringrift_cluster.cli.main import main
+from tests.support.cluster import NodeProcess
+
+#: The files of a node that has been unreachable for this long count as lost.
+LOST_AFTER_MS = 8_000
+#: A node deletes a file that the cluster does not list once the file has this age.
+MIN_FILE_AGE_S = 5.0
+
+
+class FastNode(NodeProcess):
+    def command(self) -> list[str]:
+        python, _, _, *arguments = super().command()
+        return [python, "-m", __name__, *arguments]
+
+
+if __name__ == "__main__":
+    options = partial(AgentOptions, blob_min_age_s=MIN_FILE_AGE_S, storage_every_s=0.5)
+    with (
+        patch("ringrift_cluster.controllers.work_items.LOST_AFTER_MS", LOST_AFTER_MS),
+        patch("ringrift_cluster.node.local_agent.AgentOptions", options),
+    ):
+        main()
