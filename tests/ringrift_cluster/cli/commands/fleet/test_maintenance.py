@@ -6,6 +6,7 @@ tests/cluster/test_fleet_lifecycle.py runs the commands on real machines.
 from __future__ import annotations
 
 import asyncio
+import gzip
 import json
 import shlex
 import socket
@@ -313,6 +314,15 @@ def test_restore_refuses_raft_logs_and_unsuitable_machines(site: Site) -> None:
     assert "another cluster" in site.refuses("restore", backup, "--replace-logs")
     site.unreachable.add("a")
     assert "a is unreachable" in site.refuses("restore", backup, "--replace-logs")
+
+
+def test_restore_reads_a_compressed_backup_unless_it_is_truncated(site: Site) -> None:
+    backup = Path(site.back_up())
+    compressed = gzip.compress(backup.read_bytes())
+    backup.write_bytes(compressed)
+    assert "--replace-logs" in site.refuses("restore", str(backup))  # This check needs the backup's voters.
+    backup.write_bytes(compressed[:-1])
+    site.refuses("restore", str(backup), "--replace-logs", code=2)
 
 
 def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: Site) -> None:
