@@ -50,7 +50,7 @@ from statemachine.commands.jobs import (
 )
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
-from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import DrainGpu, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
@@ -366,6 +366,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
             ReleaseHolder,
             DoubtHolder,
             ReportOrphans,
+            ReportOrphanedStates,
             RegisterArtifact,
             AddGames,
             DrainGpu,

@@ -34,7 +34,7 @@ from statemachine.commands.jobs import (
     RestartJob,
     SaveCheckpoint,
 )
-from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -70,6 +70,7 @@ OTHERS: list[Command] = [
     JoinEphemeralPeer("gpu-2", 1, "boot", "follower", "http://x:1", PeerFacts()),
     LeavePeer("gpu-2", 1),
     ReportOrphans("gpu-2", {"gpu-2": 1}),
+    ReportOrphanedStates("gpu-2"),
     RecordHeartbeats((Beat("gpu-1", 1), Beat("gpu-2", 1))),
     VouchForPeer("gpu-1", 1, "gpu-2"),
     ClaimWork("c-9", "gpu-2"),
