@@ -1,7 +1,7 @@
 """Last copies: files that would be lost with a node, because no holder that remains in the cluster has them.
 
-`drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. Eviction uses
-`remaining_holders` inside a state machine transition, so a change to that function needs a new feature level.
+`drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. State machine
+transitions use `remaining_holders` and `has_remaining_copy`, so a change to them needs a new feature level.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ def _peer_deadline_ms(peer: Peer, timing: Timing, retention: Retention) -> int:
     elif peer.ephemeral:
         due = peer.remove_at_ms or 0
     else:
-        due = peer.heard_at_ms + retention.dead_peer_ms
+        due = max(peer.heard_at_ms + retention.dead_peer_ms, peer.retained_until_ms or 0)
     other_deadlines = (peer.drain_deadline_ms, peer.held_until_ms, *(drain.until_ms for drain in peer.gpu_drains))
     return max(min([due, *filter(None, other_deadlines)]), 1)
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from statemachine import stored_texts
 from statemachine.accounting import prices
+from statemachine.artifacts import last_copies
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.cluster import tokens
 from statemachine.commands.peers import (
@@ -32,7 +33,7 @@ from statemachine.errors import Code, Refused
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import gangs, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
-from statemachine.schema.artifacts import STORE, Artifact
+from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
 from statemachine.state import Txn
 from statemachine.types import GpuDrain
@@ -44,6 +45,11 @@ EPHEMERAL_RETENTION_MS = 300_000
 #: From this feature level on, the removal of a node does not depend on the order of the artifact rows, which can
 #: differ between replicas that loaded a snapshot of release 0.4.0.
 SORTED_REMOVAL_LEVEL = 5
+#: From this feature level on, only an operator removes a dead node with the last copy of a model or a training state.
+#: The removal would make training continue without that file, although the node's disk may be intact.
+RETAINED_NODES_LEVEL = 5
+#: How often such a node is checked again.
+RETAINED_NODE_CHECK_MS = 3_600_000
 
 
 def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
@@ -294,8 +300,24 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.ephemeral:
         tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
+    elif txn.cluster.feature_level >= RETAINED_NODES_LEVEL and _has_last_trained_file(txn, node):
+        txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
+
+
+def _has_last_trained_file(txn: Txn, node: Peer) -> bool:
+    """Return whether a model or a training state would count as lost if the node were removed."""
+    state = txn.state
+    remaining = last_copies.remaining_holders(state)
+    for kind, config in state.index.held.get(node.peer, ()):
+        if kind not in ("model", TRAINING_STATE):
+            continue
+        for _, digest in state.index.artifacts[kind, config]:
+            artifact = state.artifacts[digest]
+            if node.peer in artifact.holders and not last_copies.has_remaining_copy(artifact, remaining):
+                return True
+    return False
 
 
 def _delete_node(txn: Txn, node: Peer, reason: str) -> None:

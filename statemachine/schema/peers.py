@@ -82,6 +82,8 @@ class Peer(Struct, frozen=True, gc=False):
     ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
     #: When an ephemeral node is removed. It applies only while the node is dead.
     remove_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    #: A dead node is not removed before this time, because it had the last copy of a model or a training state.
+    retained_until_ms: Annotated[int | UnsetType, SinceLevel(5)] = UNSET
     #: See `jobs.start_failures`.
     start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(5)] = UNSET
 

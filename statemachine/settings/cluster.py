@@ -51,7 +51,8 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     dead_after_ms: Span = 180_000
     #: Lease duration by work type. `default` applies to unlisted types.
     lease_ms: dict[Short, Span] = field(default_factory=lambda: {"default": 300_000, "training": 900_000})
-    #: A work item is requeued if its job has not started within this time.
+    #: A work item is requeued if its job has not started within this time, or within three heartbeats if that is
+    #: longer. A job that is still receiving files or belongs to an external worker has until the end of its lease.
     start_within_ms: Span = 300_000
     #: Time limit of a job, by work type. A job that runs longer is stopped and fails with `timeout`.
     timeout_ms: dict[Short, Span] = field(
@@ -124,7 +125,8 @@ class Retention(Struct, frozen=True, forbid_unknown_fields=True):
 
     #: How long finished work items and their jobs are retained. Duplicate commands are recognized during this time.
     work_ms: Span = 7 * 86_400_000
-    #: How long a dead node remains in the list of nodes.
+    #: How long a dead node remains in the list of nodes. A node with the last copy of a model or a training state
+    #: remains until it is retired.
     dead_peer_ms: Span = 86_400_000
     #: How long revoked and expired tokens are retained. During this time, their use is rejected with the reason.
     token_ms: Span = 7 * 86_400_000

@@ -1,0 +1,55 @@
+"""A dead node is not removed automatically while that would make a model or a training state count as lost."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import astuple
+
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
+from statemachine.nodes import peers
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.settings import Retention
+from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting
+
+FILE = digest_of("file")
+RETENTION_MS = 200_000
+
+
+@pytest.fixture(autouse=True)
+def _check_often(monkeypatch):
+    monkeypatch.setattr(peers, "RETAINED_NODE_CHECK_MS", 10_000)
+
+
+def after_outage(kind: str, level: int = 5) -> Cluster:
+    """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
+    retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
+    cluster = given(RaiseFeatureLevel(level), retention, node("nas"), node("gpu"))
+    cluster.do(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
+    cluster.do(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
+    return cluster.after(RETENTION_MS + 30_000, beating=("gpu",))
+
+
+@pytest.mark.parametrize(
+    ("kind", "level", "is_retained"),
+    [("model", 5, True), (TRAINING_STATE, 5, True), ("games", 5, False), (TRAINING_STATE, 4, False)],
+)
+def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
+    cluster = after_outage(kind, level)
+    assert ("nas" in cluster.state.peers) is is_retained
+    assert cluster.state.artifacts[FILE].holders == (("nas",) if is_retained else ())
+
+
+def test_the_node_is_removed_once_a_remaining_node_has_the_file():
+    cluster = after_outage(TRAINING_STATE)
+    cluster.do(JoinEphemeralPeer(*astuple(node("pod"))), AddHolder(FILE, "pod"))
+    assert "nas" in cluster.after(12_000, beating=("gpu", "pod")).state.peers
+    cluster.do(AddHolder(FILE, "gpu"))
+    assert "nas" not in cluster.restored().after(12_000, beating=("gpu",)).state.peers
+
+
+def test_an_operator_can_retire_the_node():
+    cluster = after_outage(TRAINING_STATE)
+    cluster.do(RemovePeer("nas"))
+    assert cluster.state.artifacts[FILE].holders == ()
