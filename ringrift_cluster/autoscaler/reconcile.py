@@ -17,11 +17,14 @@ from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
 from ringrift_cluster.autoscaler.trials import assess_machines
 from statemachine.nodes.rentals import earlier_name_prefixes, machine_name_prefix, untracked_machines
+from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
 
 #: A pilot's join token is named with this prefix and the pilot's name.
 PILOT_TOKEN_PREFIX = "pilot-"  # noqa: S105 - a name, not a secret
+#: The node of a machine that the provider no longer lists is retired once it has also been silent for this long.
+VANISHED_AFTER_MS = 1_800_000
 
 
 class LeaderScalingState(Struct, frozen=True):
@@ -69,8 +72,10 @@ class ScalingPlan(Struct, frozen=True):
     steps: Mapping[str, Step]
     #: Warnings for the operator.
     oddities: tuple[str, ...]
-    #: The join tokens of pilots that no longer exist.
+    #: The tokens of machines that no longer exist: the join tokens of pilots, and the tokens of nodes.
     obsolete_tokens: tuple[str, ...]
+    #: The dead nodes whose machines no longer exist.
+    obsolete_nodes: tuple[str, ...]
 
 
 def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingState, view: ProviderView) -> ScalingPlan:
@@ -135,6 +140,8 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued, trials, earlier_prefixes
     )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
+    prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
+    vanished = _vanished_nodes(state, prefixes, new_rentals, present) if view.listed is not None else set()
     return ScalingPlan(
         decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
         known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
@@ -154,8 +161,32 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         )
         if view.listed is not None
         else (),
-        obsolete_tokens=_obsolete_pilot_tokens(state, (machine_name_prefix(view.cluster_id), *earlier_prefixes)),
+        obsolete_tokens=(*_obsolete_pilot_tokens(state, prefixes), *_tokens_of_nodes(state, vanished)),
+        obsolete_nodes=tuple(sorted(vanished & state.peers.keys())),
     )
+
+
+def _vanished_nodes(
+    state: State, name_prefixes: tuple[str, ...], records: Rentals, listed_names: Collection[str]
+) -> set[str]:
+    """Return the nodes of rented machines that the provider has taken away, such as reclaimed spot instances.
+
+    A node counts even if only its token remains, which would otherwise stay valid on a disk that others can rent.
+    """
+    existing = {*listed_names, *state.machines(), *(name for name, row in records.machines.items() if not row.gone)}
+    existing.update(voter.node for voter in state.voters.voters)
+    names = {*state.peers, *(token.peer for token in state.tokens.values() if token.bought_with and not token.ended)}
+    silent_since_ms = state.now_ms - VANISHED_AFTER_MS
+
+    def has_vanished(name: str) -> bool:
+        peer = state.peers.get(name)
+        return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= silent_since_ms)
+
+    return {name for name in names - existing if name.startswith(name_prefixes) and has_vanished(name)}
+
+
+def _tokens_of_nodes(state: State, nodes: Collection[str]) -> list[str]:
+    return sorted(name for name, token in state.tokens.items() if token.peer in nodes and not token.ended)
 
 
 def _obsolete_pilot_tokens(state: State, name_prefixes: tuple[str, ...]) -> tuple[str, ...]:

@@ -292,7 +292,9 @@ class Autoscaler:
                 self._ended_at_ms = self._replica.status().clock_ms
                 log.info("event=machine_ending machine=%s reason=%s", name, reason)
         for token in scaling_plan.obsolete_tokens:
-            await self._propose(RevokeToken(token, "its pilot no longer exists"))
+            await self._propose(RevokeToken(token, "its machine no longer exists"))
+        for node in scaling_plan.obsolete_nodes:
+            await self._propose(RemovePeer(node, "its machine no longer exists"))
         # Launch last, so that a leader crash cannot leave both a machine and its replacement running.
         for offer in scaling_plan.decision.rent if may_rent else ():
             await self._rent_machine(provider, policy, offer)

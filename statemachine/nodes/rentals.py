@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection
 
@@ -12,6 +13,8 @@ from statemachine.state import State
 MAX_TRIAL_MACHINES = 2
 #: Name prefix of rented machines, followed by the cluster ID and digits. Release 0.2.0 omits the cluster ID.
 STEM = RENTED_NAME_PREFIX
+#: Matches the names that the autoscaler generates, but not a name such as `rented-vast-1` that an operator chose.
+_GENERATED_NAME = re.compile(rf"(?P<prefix>{STEM}[^-]+-)[0-9a-f]{{8}}")
 
 
 def machine_name_prefix(cluster_id: str) -> str:
@@ -26,8 +29,8 @@ def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
     histories keep those names for days after the machines are gone.
     """
     rented_names = {name for name, machine in state.machines().items() if machine.rented is not None}
-    names = (name for name in {*rented_names, *state.rentals.machines, *state.prices} if name.startswith(STEM))
-    prefixes = {name.rpartition("-")[0] + "-" for name in names if name.count("-") == 2}
+    matches = map(_GENERATED_NAME.fullmatch, {*rented_names, *state.rentals.machines, *state.prices})
+    prefixes = {match["prefix"] for match in matches if match is not None}
     prefixes.update(map(machine_name_prefix, state.cluster.earlier_ids or ()))
     return tuple(sorted(prefixes - {machine_name_prefix(cluster_id)}))
 

@@ -19,7 +19,7 @@ from tests.statemachine.invariants import check_indexes
 from tests.support.messages import mentions, numbers_in
 from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, setting, started, template
 
-NAME, MINUTE_MS = "rented-5c0e1f7a-1", 60_000
+NAME, MINUTE_MS = "rented-5c0e1f7a-0badcafe", 60_000
 RENTED, RENTAL = Rented("l4", 60), Rental("l4", 60, 0, "joined")
 OFFERED = MachineSize(4, 16 << 30, 1 << 50, 1, 24 << 30, ("fast",))
 
