@@ -243,7 +243,7 @@ class OfferCache(Generic[D]):
         """Count how many of the given input artifacts each node stores."""
         counts = self._holders.get(inputs)
         if counts is None:
-            artifacts = (state.artifacts.get(digest) for digest in set(inputs))
+            artifacts = (state.artifacts.get(digest) for digest in dict.fromkeys(inputs))
             counts = Counter(holder for artifact in artifacts if artifact is not None for holder in artifact.holders)
             self._holders[inputs] = counts
         return counts
