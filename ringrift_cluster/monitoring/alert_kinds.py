@@ -11,6 +11,7 @@ ALERT_KINDS: Mapping[str, str] = {
     "no_template": "A pipeline stage names a job template that does not exist.",
     "no_program": "No node has, or can build, the program of a job template.",
     "not_ready": "Reachable nodes do not accept jobs, for example because of low disk space.",
+    "jobs_not_starting": "Jobs repeatedly fail to start on nodes that send heartbeats.",
     "disk_filling": "A node's disk will be full within hours at the current rate.",
     "memory_filling": "A node's memory will be exhausted within hours at the current rate.",
     "idle_gpus": "Running jobs have left their GPUs idle for `timing.gpu_idle_ms`.",
@@ -20,6 +21,7 @@ ALERT_KINDS: Mapping[str, str] = {
     "under_replicated_models": "Models have fewer copies than are configured and possible.",
     "last_copies": "A node that is leaving has the last copy of files that could not be copied.",
     "orphaned_files": "Nodes or buckets hold files of another cluster.",
+    "training_state_unavailable": "Training waits because its newest state is unreachable, lost or among orphans.",
     "failing_selfplay": "The self-play jobs of a config keep failing.",
     "failed_tests": "Candidate models have no gating decision because their evaluations failed.",
     "rolled_back": "A new champion lost to its predecessor, which was restored.",
@@ -30,4 +32,6 @@ ALERT_KINDS: Mapping[str, str] = {
     "unknown_machines": "The provider lists machines under this cluster's names that are not in the inventory.",
     "machines_not_ended": "The provider still lists machines whose termination was requested.",
     "machines_without_node": "Rented machines of a type did not join the cluster, so the type is suspended.",
+    "unsuitable_machines": "Rented machines of a type did not run the work that the type is offered for.",
+    "idle_machines": "Paid rented machines have run no job for an hour.",
 }
