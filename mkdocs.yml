@@ -116,6 +116,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/consensus.md
+      - internals/simulation.md
       - internals/guarantees.md
       - internals/failures.md
       - internals/performance.md

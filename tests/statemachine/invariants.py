@@ -177,8 +177,9 @@ def _check_models(state: State) -> None:
     champions = Counter(m.config for m in state.models.values() if m.status is ModelStatus.CHAMPION)
     formers = {m.config for m in state.models.values() if m.status is ModelStatus.FORMER}
     assert all(n == 1 for n in champions.values()), "a config has two champions"
-    # A branch may use the champion of another config instead.
-    assert formers - set(state.branches) <= set(champions), "a config lost its champion"
+    # A branch may use the champion of another config instead. Recovered models can belong to a branch that a restore
+    # has forgotten.
+    assert {key for key in formers if "." not in key} <= set(champions), "a config lost its champion"
     for key, row in state.branches.items():
         assert key in champions or state.index.champions.get(key, "") == row.model, "a branch lost its champion"
         assert (state.config(key) is not None) is (row.status is BranchStatus.RUNNING), "a branch lost its settings"

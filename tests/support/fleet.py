@@ -60,7 +60,7 @@ class Fleet:
         slots: int = 1,
         score: Callable[[str], int] = lambda work: 3,
         level: int = SUPPORTED_FEATURE_LEVEL,
-        profile: settings_profiles.Profile = settings_profiles.Profile.DEMO,
+        profile: settings_profiles.Profile | None = settings_profiles.Profile.DEMO,
     ) -> None:
         self.machine = StateMachine()
         self.elapsed_ms = 0
@@ -69,7 +69,8 @@ class Fleet:
         self.refused: list[tuple[Command, Result]] = []
         self.names: list[str] = []
         self.apply(RaiseFeatureLevel(level))
-        self.apply_encoded(settings_profiles.commands(profile, level))
+        if profile is not None:
+            self.apply_encoded(settings_profiles.commands(profile, level))
         for n in range(peers):
             self.join(f"node-{n}", PeerFacts(cpu_slots=slots))
 

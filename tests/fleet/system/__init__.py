@@ -1,0 +1,1 @@
+"""Runs all features of a cluster together, in virtual time and under faults. See docs/internals/simulation.md."""

@@ -1,0 +1,52 @@
+"""Asserts that every config produces a model, or an alert that names the cause, in time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from statemachine.query_results import Alarm
+from statemachine.schema.work import OPEN_WORK
+from tests.fleet.system.findings import Rule
+from tests.fleet.system.oracle.training import TrainingOracle
+from tests.fleet.system.units import HOUR_MS
+from tests.fleet.system.world import World
+
+#: The longest time without a model and without an explanation. A training job takes 12 minutes.
+MAX_SILENCE_MS = 3 * HOUR_MS
+#: The alerts that explain why a config does not train, if they name that config.
+CAUSES = frozenset(
+    {"stalled", "starved", "unserved_champion", "training_state_unavailable", "failing_selfplay", "failed_tests"}
+)
+
+
+class ProgressOracle:
+    def __init__(self, world: World, training: TrainingOracle, configs: Sequence[str]) -> None:
+        self._world = world
+        self._training = training
+        self._explained_at_ms = dict.fromkeys(configs, 0)
+
+    def check_alerts(self, alerts: Sequence[Alarm]) -> None:
+        now_ms = self._world.now_ms
+        for key in self._explained_at_ms:
+            if any(_explains(alert, key) for alert in alerts):
+                self._explained_at_ms[key] = now_ms
+            silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
+            if now_ms - silent_since_ms > MAX_SILENCE_MS:
+                self.report_no_model(key, f"and no alert for {MAX_SILENCE_MS // HOUR_MS} hours")
+
+    def stop(self) -> None:
+        """Expect no more models, because self-play has been stopped."""
+        self._explained_at_ms.clear()
+
+    def list_configs_without_model(self, since_ms: int) -> list[str]:
+        return [key for key in self._explained_at_ms if self._training.trained_at_ms.get(key, 0) <= since_ms]
+
+    def report_no_model(self, key: str, circumstances: str) -> None:
+        items = (item for item in self._world.state.work.values() if item.spec.config == key)
+        open_items = [f"{item.work} {item.status}" for item in items if item.status in OPEN_WORK]
+        self._world.findings.report(Rule.PROGRESS, f"{key} has had no model {circumstances}; open: {open_items}")
+
+
+def _explains(alert: Alarm, key: str) -> bool:
+    # Without the code, no config can run, so this alert need not name one.
+    return alert.kind == "no_program" or (alert.kind in CAUSES and key in alert.sentence)

@@ -1,0 +1,7 @@
+"""Units of size and of virtual time."""
+
+GIB = 2**30
+MINUTE_MS = 60_000
+HOUR_MS = 60 * MINUTE_MS
+#: Virtual time between two rounds of heartbeats and controller passes.
+STEP_MS = 30_000
