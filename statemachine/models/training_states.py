@@ -140,13 +140,18 @@ def wait_for_state(state: State, key: str) -> Wait | None:
 
 
 def wait_for_orphans(state: State, key: str) -> Wait | None:
-    """Return why a config may have newer states than the cluster lists, such as after a restore, or None."""
+    """Return why a config may have newer states than the cluster lists, such as after a restore, or None.
+
+    A config and its branches wait together, because a branch forks a state and a promotion brings one back.
+    """
     reports = [(name, keys) for name, keys in (state.cluster.orphaned_states or {}).items() if name in state.peers]
-    if holders := [name for name, keys in reports if key in keys]:
+    game = key.partition(".")[0]
+    related = {other for _, keys in reports for other in keys if other.partition(".")[0] == game}
+    if holders := [name for name, keys in reports if related.intersection(keys)]:
         return Wait(
             f"training states from another cluster ID are kept as orphans on {_list_names(holders)}",
             "run `ringrift-node artifacts register` to continue from the newest state, or "
-            f"`ringrift-node artifacts purge --kind {TRAINING_STATE} --config {key}` to discard the orphaned states",
+            f"`ringrift-node artifacts purge --kind {TRAINING_STATE} --config {min(related)}` to discard those states",
         )
     if silent_nodes := [name for name, keys in reports if not keys]:
         return Wait(

@@ -16,7 +16,10 @@ from ringrift_cluster.cli.commands.orphan_survey import (
 )
 from ringrift_cluster.controllers.garbage_collection import expired_artifacts
 from statemachine.commands.artifacts import AddGames
+from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.models import PromoteModel
+from statemachine.commands.orphans import ReportOrphanedStates
+from statemachine.models.training_states import wait_for_state
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Evidence
@@ -64,6 +67,18 @@ def test_training_waits_after_a_restore_and_continues_from_the_newest_orphaned_s
     inputs = restored.inputs(restored.next_training().work)
     assert (inputs["state"], inputs["init"], restored.state_alert()) == (newest.state, newest.digest, "")
     assert restored.state.models[champion].state == lost.state.models[champion].state
+
+
+@pytest.mark.parametrize(
+    ("orphaned", "waiting"), [("{key}", True), ("{key}.new", True), ("{key}.other", True), ("go9_2p.new", False)]
+)
+def test_a_config_and_its_branches_wait_for_the_orphaned_states_of_any_of_them(orphaned: str, waiting: bool) -> None:
+    fleet = StatefulPipeline(score=4)
+    fleet.train(1)
+    branch = f"{fleet.key}.new"
+    fleet.apply(StartBranches((BranchSpec(branch, fleet.key, "new"),)))
+    fleet.apply(ReportOrphanedStates("node-0", (orphaned.format(key=fleet.key),)))
+    assert [wait_for_state(fleet.state, key) is not None for key in (fleet.key, branch)] == [waiting, waiting]
 
 
 def test_an_empty_cluster_waits_if_only_the_models_survived() -> None:
