@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import takewhile
 
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact, RemoveArtifacts
@@ -29,6 +30,8 @@ class TrainingOracle:
         self._skipped_states: dict[int, str] = {}
         #: The state that each branch promotion moved to the parent.
         self._promoted_states: dict[str, str] = {}
+        #: The sequence number of each population member's last restart.
+        self._restart_seqs: dict[str, int] = {}
         #: The newest model that belongs to each state.
         self.models_by_state: dict[str, str] = {}
         #: When the training of each config last produced a model.
@@ -42,7 +45,8 @@ class TrainingOracle:
 
     def find_newest_state(self, config: str) -> str:
         """Return the newest state of a config's line that exists, or an empty string."""
-        return next(filter(self.exists, reversed(self._lines[config])), "")
+        # A model without state, which an operator has chosen, hides the states before it.
+        return next(filter(self.exists, takewhile(bool, reversed(self._lines[config]))), "")
 
     def _state_of(self, model: str) -> str:
         return self._programs.weights[model].state if model else ""
@@ -52,8 +56,11 @@ class TrainingOracle:
         self._lines[config] = [self._state_of(model)]
 
     def observe_restore(self) -> None:
-        """Forget the branch promotions that the restore has undone."""
+        """Forget the branch promotions and the restarts of branches that the restore has undone."""
         branches = self._world.state.branches
+        for key, seq in self._restart_seqs.items():
+            if key in branches and branches[key].since != seq:
+                self.start_new_line(key, branches[key].model)
         for key in list(self._promoted_states):
             if key not in branches or branches[key].taken_over is None:
                 del self._promoted_states[key]
@@ -81,13 +88,14 @@ class TrainingOracle:
                     self.start_new_line(spec.branch, state.branches[spec.branch].model)
             case EndRound(round=finished) if finished.weakest:
                 self.start_new_line(finished.weakest, state.branches[finished.weakest].model)
+                self._restart_seqs[finished.weakest] = state.branches[finished.weakest].since
             case TakeOverBranch(branch=key):
                 branch = state.branches[key]
                 if branch.taken_over is not None and branch.taken_over.model is not None:
                     self._promoted_states[key] = self._state_of(branch.taken_over.champion)
                     self._lines[branch.spec.parent].append(self._promoted_states[key])
             case TakeBackBranch(branch=key):
-                parent, promoted_state = state.branches[key].spec.parent, self._promoted_states.pop(key, "")
+                parent, promoted_state = state.branches[key].spec.parent, self._promoted_states.pop(key, None)
                 self._lines[parent] = [digest for digest in self._lines[parent] if digest != promoted_state]
 
     def _observe_result(self, result: CompleteJob) -> None:
