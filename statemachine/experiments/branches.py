@@ -48,6 +48,9 @@ FINAL_STATUSES = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, Bran
 CHECKED_LEVEL = 4
 #: From this feature level on, a change that is nested too deeply to decode is refused as invalid.
 NESTING_LEVEL = 4
+#: From this feature level on, undoing a take-over replaces a champion that the branch has gained since, and does not
+#: resume a branch whose training states have expired.
+LATE_UNDO_LEVEL = 5
 
 
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
@@ -255,11 +258,17 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
         model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
     champion_deleted = checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     if takeover.model is not None and (roll_back or previous != takeover.champion) and not champion_deleted:
+        if txn.cluster.feature_level >= LATE_UNDO_LEVEL:
+            model_registry.demote_champion(txn, branch.branch, txn.state.index.champions[branch.branch])
         # Return the champion to the branch, in its state before the take-over.
         txn.models.put(takeover.champion, replace(takeover.model, kept=txn.models.require(takeover.champion).kept))
     txn.branches.change(branch.branch, status=takeover.status, taken_over=None, reason=cmd.reason)
-    if takeover.status is BranchStatus.RUNNING and champion_deleted:
+    reason = ""
+    if champion_deleted:
         reason = f"the branch cannot resume because its champion {takeover.champion[:12]} has been deleted"
+    elif _have_states_expired(txn, parent, takeover):
+        reason = "the branch cannot resume because its training states have expired"
+    if takeover.status is BranchStatus.RUNNING and reason:
         txn.branches.change(branch.branch, status=BranchStatus.CANCELLED, reason=reason)
         txn.emit("BranchEnded", branch.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
     elif takeover.status is BranchStatus.RUNNING:
@@ -267,6 +276,15 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
     champion = champion_to_restore if roll_back else previous
     return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
+
+
+def _have_states_expired(txn: Txn, parent: str, takeover: TakenOver) -> bool:
+    """Return whether a branch trains with state, and retention no longer keeps the states that it had."""
+    state = txn.state
+    if txn.cluster.feature_level < LATE_UNDO_LEVEL or txn.now_ms < takeover.at_ms + state.retention.work_ms:
+        return False
+    template = state.template(state.configs()[parent].training.stage.template)
+    return template is not None and template.state
 
 
 def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_version: int) -> None:

@@ -78,6 +78,34 @@ def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, statu
     assert [alarm.kind for alarm in active_alarms(cluster.state)].count("unserved_champion") == alerts
 
 
+def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_since():
+    cluster = learning(level=5)
+    take_over(cluster, SLOW, {}, "second", "first")
+    cluster.do(*promoted("late", "second", SLOW), TakeBackBranch(SLOW, "chance"))
+    statuses = [cluster.state.models[digest_of(name)].status for name in ("first", "second", "late")]
+    assert statuses == ["champion", "champion", "former"]
+    assert cluster.restored().state.index.champions == cluster.state.index.champions
+
+
+@pytest.mark.parametrize(
+    ("level", "has_state", "delay_ms", "status"),
+    [
+        (5, True, 10_000, BranchStatus.CANCELLED),
+        (5, True, 8_000, BranchStatus.RUNNING),
+        (5, False, 10_000, BranchStatus.RUNNING),
+        (4, True, 10_000, BranchStatus.RUNNING),
+    ],
+)
+def test_a_branch_whose_training_states_have_expired_does_not_resume(level, has_state, delay_ms, status):
+    cluster = learning(level)
+    cluster.do(setting("retention", Retention(work_ms=10_000)))
+    take_over(cluster, SLOW, {}, "second", "first")
+    cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), state=has_state)))
+    cluster.after(delay_ms).do(TakeBackBranch(SLOW, "late"))
+    assert cluster.state.branches[SLOW].status is status
+    assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
+
+
 def test_take_overs_are_undone_oldest_first():
     cluster = learning()
     take_over(cluster, SLOW, {}, "second", "first")
