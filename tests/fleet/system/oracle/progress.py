@@ -28,7 +28,7 @@ class ProgressOracle:
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
         for key in self._explained_at_ms:
-            if any(_explains(alert, key) for alert in alerts):
+            if any(self._explains(alert, key) for alert in alerts):
                 self._explained_at_ms[key] = now_ms
             silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
             if now_ms - silent_since_ms > MAX_SILENCE_MS:
@@ -46,7 +46,11 @@ class ProgressOracle:
         open_items = [f"{item.work} {item.status}" for item in items if item.status in OPEN_WORK]
         self._world.findings.report(Rule.PROGRESS, f"{key} has had no model {circumstances}; open: {open_items}")
 
-
-def _explains(alert: Alarm, key: str) -> bool:
-    # Without the code, no config can run, so this alert need not name one.
-    return alert.kind == "no_program" or (alert.kind in CAUSES and key in alert.sentence)
+    def _explains(self, alert: Alarm, key: str) -> bool:
+        if alert.kind == "no_program":
+            return True  # Without the code, no config can run, so this alert need not name one.
+        if alert.kind == "jobs_not_starting":
+            state = self._world.state
+            nodes = (node for node in state.index.live_jobs if node in alert.headline)
+            return any(state.jobs[job].config == key for node in nodes for job in state.index.live_jobs_of(node))
+        return alert.kind in CAUSES and key in alert.sentence

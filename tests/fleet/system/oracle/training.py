@@ -96,6 +96,8 @@ class TrainingOracle:
                     self._lines[branch.spec.parent].append(self._promoted_states[key])
             case TakeBackBranch(branch=key):
                 parent, promoted_state = state.branches[key].spec.parent, self._promoted_states.pop(key, None)
+                # A promotion replaces the model from which the branch continues until it has a state of its own.
+                self._lines[key][0] = self._state_of(state.branches[key].model)
                 self._lines[parent] = [digest for digest in self._lines[parent] if digest != promoted_state]
 
     def _observe_result(self, result: CompleteJob) -> None:
