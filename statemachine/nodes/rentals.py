@@ -13,8 +13,9 @@ from statemachine.state import State
 MAX_TRIAL_MACHINES = 2
 #: Name prefix of rented machines, followed by the cluster ID and digits. Release 0.2.0 omits the cluster ID.
 STEM = RENTED_NAME_PREFIX
-#: Matches the names that the autoscaler generates, but not a name such as `rented-vast-1` that an operator chose.
-_GENERATED_NAME = re.compile(rf"(?P<prefix>{STEM}[^-]+-)[0-9a-f]{{8}}")
+#: Matches the names that the autoscaler generates. Price histories also have the names that operators chose, such as
+#: `rented-vast-21480375`, and the autoscaler must not take charge of those nodes.
+_GENERATED_NAME = re.compile(rf"(?P<prefix>{STEM}[0-9a-f]{{8}}-)[0-9a-f]{{8}}")
 
 
 def machine_name_prefix(cluster_id: str) -> str:

@@ -17,13 +17,18 @@ from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Site
 from tests.support.messages import numbers_in
 from tests.support.state_machine import setting
 
+EARLIER_ID = "5c0e1f7a99"
 #: A machine that was launched after the backup, and a machine of an unrelated cluster.
-LATER, FOREIGN = "rented-memory-0badcafe", "rented-89abcdef-1"
+LATER, FOREIGN = "rented-5c0e1f7a-0badcafe", "rented-89abcdef-1"
+
+
+def set_cluster_id(site: Site, cluster_id: str) -> None:
+    site.replica.says = dataclasses.replace(site.replica.says, cluster_id=cluster_id)
 
 
 def restore(site: Site) -> None:
-    site.replica.machine.begin_new_cluster("0123456789ab", VoterInfo("n", "127.0.0.1:1"), "restore", "memory")
-    site.replica.says = dataclasses.replace(site.replica.says, cluster_id="0123456789ab")
+    site.replica.machine.begin_new_cluster("0123456789ab", VoterInfo("n", "127.0.0.1:1"), "restore", EARLIER_ID)
+    set_cluster_id(site, "0123456789ab")
     site.scaler = site.another()
 
 
@@ -31,6 +36,7 @@ def restore(site: Site) -> None:
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_backup, is_silent):
     site = RentedSite(Behavior(), level, failed_checks=0, idle_ms=5 * MINUTE_MS)
+    set_cluster_id(site, EARLIER_ID)
     site.add_items(int(in_backup))
     await site.wait(3)
     earlier = sorted([LATER, *site.machines])
@@ -51,6 +57,7 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
 
 async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_earlier_id():
     site = RentedSite(Behavior(), 4, failed_checks=0, idle_ms=MINUTE_MS)
+    set_cluster_id(site, EARLIER_ID)
     site.add_items()
     await site.wait(20)
     assert site.machines == {}
@@ -72,6 +79,7 @@ async def test_machines_of_an_earlier_id_use_up_the_budget():
 
 async def test_a_machine_that_ended_after_the_backup_is_forgotten():
     site = RentedSite(Behavior())
+    set_cluster_id(site, EARLIER_ID)
     site.add_items()
     await site.wait(3)
     site.cloud.machines.clear()
@@ -82,6 +90,7 @@ async def test_a_machine_that_ended_after_the_backup_is_forgotten():
 
 async def test_the_join_token_of_an_earlier_pilot_is_revoked():
     site = PilotSite()
+    set_cluster_id(site, EARLIER_ID)
     name = await site.submit()
     restore(site)
     await site.wait(2)

@@ -19,8 +19,8 @@ NAME = "rented-memory-0badcafe"
 VANISHED_AFTER_MIN = VANISHED_AFTER_MS // MINUTE_MS
 
 
-def site_with_silent_node(name: str = NAME) -> RentedSite:
-    site = RentedSite(Behavior())
+def site_with_silent_node(name: str = NAME, level: int = 5) -> RentedSite:
+    site = RentedSite(Behavior(), level)
     join_token = CreateToken("join", Scope.JOIN, digest_of("join"))
     site.replica.run(join_token, RedeemToken("join", name, digest_of("node")), node(name))
     return site
@@ -66,6 +66,14 @@ async def test_a_node_is_kept_unless_its_machine_is_known_to_be_gone(guard):
     elif guard == "alive":
         site.up.add(name)
     await site.poll(times=VANISHED_AFTER_MIN + 5, each_ms=MINUTE_MS)
+    assert is_member(site, name) == (True, True)
+
+
+@pytest.mark.parametrize("level", [4, 5])
+async def test_a_name_that_an_operator_chose_is_not_mistaken_for_an_earlier_cluster_id(level):
+    name = "rented-vast-21480375"
+    site = site_with_silent_node(name, level)
+    await site.wait(VANISHED_AFTER_MIN + 5)
     assert is_member(site, name) == (True, True)
 
 
