@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -161,6 +162,55 @@ def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path
         assert await listed(nodes) == (set() if level == 5 else {training_state})
 
     run(tmp_path, go)
+
+
+def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_listing() -> None:
+        raise OSError("the disk does not respond")
+
+    async def go(nodes: Site) -> None:
+        node = join(nodes, "restored", level=5)
+        nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
+        with monkeypatch.context() as patch, pytest.raises(OSError, match="disk"):
+            patch.setattr(node.blobs, "digests", fail_listing)
+            await check(node)
+        await node.storage.orphans.report()
+        assert nodes.cluster.state.cluster.orphaned_states == {"s": ()}
+        await check(node)
+        assert not nodes.cluster.state.cluster.orphaned_states
+
+    run(tmp_path, go)
+
+
+@pytest.mark.parametrize(("level", "expected_reads"), [(4, 0), (5, 3)])
+def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int, expected_reads: int
+) -> None:
+    requests: list[Sequence[str]] = []
+    read_digests: list[str] = []
+
+    async def go(nodes: Site) -> None:
+        await first_cluster(nodes)
+        node = join(nodes, "new", level=level)
+        describe = node.storage.inventory.describe
+
+        async def fail_second_request(digests: Sequence[str]) -> list[OrphanedCopy]:
+            requests.append(digests)
+            if len(requests) == 2:
+                raise OSError("the disk does not respond")
+            read_digests.extend(digests)
+            return await describe(digests)
+
+        monkeypatch.setattr("executors.agent.artifacts.orphans.METADATA_BATCH", 1)
+        monkeypatch.setattr(node.storage.inventory, "describe", fail_second_request)
+        for _ in range(3):
+            with suppress(OSError):
+                await check(node)
+
+    run(tmp_path, go)
+    assert len(read_digests) == len(set(read_digests)) == expected_reads
 
 
 def test_an_origin_of_a_file_that_is_not_in_the_request_is_refused() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 from executors.agent.artifacts.bucket_audit import BucketAudit
@@ -17,6 +17,9 @@ from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.state import State
 
 log = logging.getLogger(__name__)
+
+#: Number of orphans whose metadata is read at a time. An error discards only the current batch.
+METADATA_BATCH = 200
 
 
 class OrphanHolder(Protocol):
@@ -40,7 +43,10 @@ def build_state_report(state: State, node: str, orphans: Iterable[ArtifactMetada
     files = (orphan.artifact for orphan in orphans if orphan.artifact is not None)
     configs = sorted({file.config for file in files if file.kind == TRAINING_STATE and file.config})
     report = ReportOrphanedStates(node, tuple(configs[:MAX_REPORTED_CONFIGS]))
-    return None if (state.cluster.orphaned_states or {}).get(node) == (report.configs or None) else report
+    reported_configs = (state.cluster.orphaned_states or {}).get(node)
+    # An empty entry means that the node has yet to report, and a node without orphaned states has no entry.
+    is_current = reported_configs == report.configs if report.configs else reported_configs is None
+    return None if is_current else report
 
 
 class NodeOrphanTracker:
@@ -59,9 +65,8 @@ class NodeOrphanTracker:
         self.bucket = bucket
         #: Number of orphans in each store or bucket, as of the last report.
         self.counts: dict[str, int] = {}
-        #: By holder, the orphans whose metadata has been read, and the metadata of the training states among them.
-        self._examined: dict[str, set[str]] = {}
-        self._states: dict[str, dict[str, ArtifactMetadata]] = {}
+        #: By holder and digest, the orphans whose metadata has been read. Only training states keep their metadata.
+        self._examined: dict[str, dict[str, ArtifactMetadata | None]] = {}
 
     def holders(self) -> dict[str, OrphanHolder]:
         """Return the store and bucket, by name, once this node has scanned them for orphans."""
@@ -74,22 +79,34 @@ class NodeOrphanTracker:
         """Update the orphans in the cluster state if they have changed. Raises BlobError, ReplicaError and OSError."""
         orphans = {holder: await holder.orphans() for holder in self.holders().values()}
         await self._report_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
-        # A report ends the wait after a restore, so it must not omit a bucket that could not be listed.
-        if self.bucket is not None and self.bucket.contents is None and self.bucket.trouble:
-            return
-        states = [record for holder, digests in orphans.items() for record in await self._find_states(holder, digests)]
+        level = await self._cluster.read(lambda state: state.cluster.feature_level)
+        # A report ends the wait after a restore, so it must not omit a store or a bucket that could not be listed.
+        if level >= ORIGIN_LEVEL and self._has_listed_all_holders():
+            await self._report_states(orphans)
+
+    def _has_listed_all_holders(self) -> bool:
+        has_bucket_failed = self.bucket is not None and self.bucket.contents is None and bool(self.bucket.trouble)
+        return self._inventory.is_owned and not has_bucket_failed
+
+    async def _report_states(self, orphans: Mapping[OrphanHolder, set[str]]) -> None:
+        states: list[ArtifactMetadata] = []
+        for holder, digests in orphans.items():
+            states += await self._find_states(holder, digests)
         if report := await self._cluster.read(lambda state: build_state_report(state, self._context.peer, states)):
             await self._context.propose([report])
 
     async def _find_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
         """Return the metadata of the training states among a holder's orphans. Each file's metadata is read once."""
-        states = {digest: record for digest, record in self._states.get(holder.name, {}).items() if digest in digests}
-        new_digests = digests - self._examined.get(holder.name, set())
-        for orphan in await holder.describe(sorted(new_digests)) if new_digests else ():
-            if orphan.metadata.artifact is not None and orphan.metadata.artifact.kind == TRAINING_STATE:
-                states[orphan.digest] = orphan.metadata
-        self._examined[holder.name], self._states[holder.name] = set(digests), states
-        return list(states.values())
+        previous = self._examined.get(holder.name, {})
+        examined = {digest: record for digest, record in previous.items() if digest in digests}
+        self._examined[holder.name] = examined
+        new_digests = sorted(digests - examined.keys())
+        for start in range(0, len(new_digests), METADATA_BATCH):
+            for orphan in await holder.describe(new_digests[start : start + METADATA_BATCH]):
+                artifact = orphan.metadata.artifact
+                is_state = artifact is not None and artifact.kind == TRAINING_STATE
+                examined[orphan.digest] = orphan.metadata if is_state else None
+        return [record for record in examined.values() if record is not None]
 
     async def _report_counts(self, counts: dict[str, int]) -> None:
         for name, count in counts.items():
