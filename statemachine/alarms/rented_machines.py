@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 
 from statemachine.artifacts import last_copies
 from statemachine.nodes.rental_use import HOUR_MS, cost_cents, unused_ms, wasted_jobs
@@ -121,12 +122,14 @@ def _shortfalls(record: MachineTypeRecord) -> str:
 def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
     """Report paid machines that have run no job for long. This works even while the autoscaler is disabled."""
     idle = []
-    for name, rental in state.rentals.machines.items():
+    rentals = state.rentals.machines
+    last_seen_ms = sorted(rental.billed_ms if rental.gone else state.now_ms for rental in rentals.values())
+    for name, rental in rentals.items():
         machine = state.machines().get(name)
         if machine is None or machine.rented is None or rental.gone or not rental.cents or not name.startswith(STEM):
             continue
         waited_ms = unused_ms(state, name, machine.rented, rental)
-        if waited_ms >= UNUSED_TIMEOUT_MS and not _is_scaling_down(state, name, rental, waited_ms):
+        if waited_ms >= UNUSED_TIMEOUT_MS and not _is_scaling_down(state, name, rental, waited_ms, last_seen_ms):
             idle.append((waited_ms, name, rental))
     if not idle:
         return
@@ -144,16 +147,19 @@ def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
     yield Alarm.of("idle_machines", len(idle), text, advice, waited_ms=waited_ms)
 
 
-def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int) -> bool:
-    """Check whether a machine has only run out of work, and is being terminated or is waiting for its turn."""
+def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int, last_seen_ms: Sequence[int]) -> bool:
+    """Check whether a machine has only run out of work, and is being terminated or is waiting for its turn.
+
+    `last_seen_ms` has the latest time at which each rented machine existed, in ascending order.
+    """
+    policy, since_ms = state.autoscaling, state.now_ms - waited_ms
     failed_job = next(wasted_jobs(state, name), None)
-    has_failed_job = failed_job is not None and failed_job.finished_at_ms > state.now_ms - waited_ms
+    has_failed_job = failed_job is not None and failed_job.finished_at_ms > since_ms
     record = state.rentals.types.get(rental.type)
     is_unfit = record is not None and name in record.released
     if rental.node != "joined" or is_unfit or has_failed_job or state.index.live_jobs_of(name):
         return False
     # Machines are terminated one at a time, so a machine may wait for all that have existed since its last job.
-    policy, since_ms = state.autoscaling, state.now_ms - waited_ms
-    machine_count = sum(not other.gone or other.billed_ms > since_ms for other in state.rentals.machines.values())
+    machine_count = len(last_seen_ms) - bisect_right(last_seen_ms, since_ms)
     turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
     return bool(rental.ending_ms) or (not policy.failed_checks and waited_ms < turn_ms)

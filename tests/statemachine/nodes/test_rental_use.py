@@ -62,6 +62,16 @@ def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() ->
     assert "idle_machines" in alerts(cluster.after(HOUR_MS))
 
 
+def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_since_its_last_job() -> None:
+    cluster = rented_cluster()
+    cluster.do(setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
+    cluster.after(5 * MINUTE_MS, beating=[NAME]).do(bound("x", NAME), started("x"), completed("x"))
+    ended = {f"rented-{minute}": replace(RENTAL, gone=True, billed_ms=minute * MINUTE_MS) for minute in (4, 6)}
+    cluster.do(setting("rentals", Rentals({NAME: RENTAL, **ended})))
+    assert "idle_machines" not in alerts(cluster.after(79 * MINUTE_MS))
+    assert "idle_machines" in alerts(cluster.after(2 * MINUTE_MS))
+
+
 def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted() -> None:
     cluster = rented_cluster()
     cluster.do(setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x"))
