@@ -40,9 +40,8 @@ class Program(NamedTuple):
     version: str
 
     def __str__(self) -> str:
-        return (
-            f"{self.work_type} with template {self.template}{f' at version {self.version[:12]}' * bool(self.version)}"
-        )
+        text = f"{self.work_type} with template {self.template}"
+        return f"{text} at version {self.version[:12]}" if self.version else text
 
 
 def _program_of_new_job(state: State, work_type: str, template: str, config: str) -> Program:

@@ -226,7 +226,7 @@ class _LaunchStep:
             for offer in self._offers
             if offer.type not in self._suspended and can_run(self._state, offer.idle_node(), work_type, needs)
         ]
-        failing = [offer for offer in offers if not self._unsuspended(offer, demands)]
+        failing = [offer for offer in offers if not self._select_allowed_demands(offer, demands)]
         offers = [offer for offer in offers if offer not in failing]
         if not offers:
             other = "other " if self._suspended or failing else ""
@@ -236,7 +236,7 @@ class _LaunchStep:
             offers = [offer for offer in offers if not (offer.is_pilot and offer.facts.gpus)]
         return sorted(offers, key=lambda offer: (offer.cents, len(offer.facts.gpus), offer.type))
 
-    def _unsuspended(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> list[WaitingDemand]:
+    def _select_allowed_demands(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> list[WaitingDemand]:
         """Return the demands for whose programs a type is still launched."""
         return [demand for demand in demands if not is_suspended_for(self._records.get(offer.type), demand.program)]
 
@@ -260,7 +260,7 @@ class _LaunchStep:
         record, starting = self._records.get(offer.type), self._starting[offer.type]
         if not any(
             has_trial_left(self._state, offer.type, record, self._trials, starting, demand)
-            for demand in self._unsuspended(offer, demands)
+            for demand in self._select_allowed_demands(offer, demands)
         ):
             self.reasons.append(f"no more {offer.type} machines are launched until the latest ones have run a job")
             return False

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import islice
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -17,7 +18,7 @@ from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
 from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
 from ringrift_cluster.autoscaler.trials import Trial, machines_on_trial, program_of_job
 from statemachine.nodes.rental_use import useful_jobs
-from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, suspended_programs, without_judgement
+from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, discard_evidence, suspended_programs
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.state import State
@@ -41,17 +42,17 @@ def update_type_records(
         offered = size_of(offer.facts)
         record = records.get(offer.type, MachineTypeRecord(offered))
         if record.offered != offered:
-            record = replace(without_judgement(record), offered=offered)
+            record = replace(discard_evidence(record), offered=offered)
         machines = {name: trial for name, trial in trials.items() if trial.type == offer.type}
         for name, trial in machines.items():
             record = _add_evidence(record, name, trial, state.now_ms)
         record = replace(
             record,
-            failures=_current_failures(state, record.failures, machines),
+            failures=_select_current_failures(state, record.failures, machines),
             released=tuple(name for name in record.released if name in state.machines()),
         )
         if record != MachineTypeRecord(offered) or offer.type in records:
-            records[offer.type] = replace(record, blocked=_blocked_work(state, offer, record, demands))
+            records[offer.type] = replace(record, blocked=_find_blocked_work(state, offer, record, demands))
     return records
 
 
@@ -79,21 +80,26 @@ def _add_evidence(record: MachineTypeRecord, name: str, trial: Trial, now_ms: in
     return replace(record, reports=tuple(latest))
 
 
-def _current_failures(
+def _select_current_failures(
     state: State, failures: Sequence[MachineFailure], machines: Mapping[str, Trial]
 ) -> tuple[MachineFailure, ...]:
     """Return the latest failures of each program, except those that have expired or that another machine refutes.
 
     An older machine refutes nothing, because the image or the setup of new machines may have broken since its launch.
     """
+    if not failures:
+        return ()
     failed_machines = {failure.machine for failure in failures}
     newest_launch_ms: dict[str, int] = {}
-    for name, trial in machines.items() if failures else ():
-        for job in islice(useful_jobs(state, name), MAX_EXAMINED_JOBS) if name not in failed_machines else ():
+    for name, trial in machines.items():
+        if name in failed_machines:
+            continue
+        for job in islice(useful_jobs(state, name), MAX_EXAMINED_JOBS):
             program = str(program_of_job(state, job))
             newest_launch_ms[program] = max(newest_launch_ms.get(program, 0), trial.launched_ms)
     current, counts = [], Counter[str]()
-    for failure in sorted(failures, key=lambda failure: (failure.launched_ms, failure.machine, failure.program))[::-1]:
+    oldest_first = sorted(failures, key=attrgetter("launched_ms", "machine", "program"))
+    for failure in reversed(oldest_first):
         is_refuted = newest_launch_ms.get(failure.program, -1) >= failure.launched_ms
         is_expired = state.now_ms - failure.at_ms >= FAILURE_EXPIRY_MS
         if not is_refuted and not is_expired and counts[failure.program] < MAX_TRIAL_MACHINES:
@@ -102,11 +108,11 @@ def _current_failures(
     return tuple(reversed(current))
 
 
-def _blocked_work(
+def _find_blocked_work(
     state: State, offer: MachineOffer, record: MachineTypeRecord, demands: Sequence[WaitingDemand]
 ) -> str:
     """Return a work type that no live node can run, and for which the type is offered but has proved too small."""
-    judged_node = judged_offer(offer, record).idle_node()
+    judged_node = limit_offer_to_reports(offer, record).idle_node()
     nodes = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE]
     work_types = (
         demand.work_type
@@ -117,7 +123,7 @@ def _blocked_work(
     return min(work_types, default="")
 
 
-def judged_offer(offer: MachineOffer, record: MachineTypeRecord | None) -> MachineOffer:
+def limit_offer_to_reports(offer: MachineOffer, record: MachineTypeRecord | None) -> MachineOffer:
     """Return an offer with each resource reduced to the most that the latest nodes of the type reported."""
     if record is None or len(record.reports) < MAX_TRIAL_MACHINES:
         return offer
@@ -149,10 +155,10 @@ def has_trial_left(
     """Check whether another machine may be launched for some work, while `starting` machines have yet to join."""
     on_trial = machines_on_trial(trials, machine_type)
     reports, failures = (record.reports, record.failures) if record is not None else ((), ())
-    has_failed = any(failure.program == str(demand.program) for failure in failures) or any(
-        not can_run(state, node_of_size(report.size), demand.work_type, demand.needs) for report in reports[-1:]
-    )
-    if has_failed:
+    has_failed = any(failure.program == str(demand.program) for failure in failures)
+    was_too_small = bool(reports) and not can_run(state, node_of_size(reports[-1].size), demand.work_type, demand.needs)
+    if has_failed or was_too_small:
+        # The machine that failed or was too small has used one of the trials.
         return 1 + len(on_trial) + starting < MAX_TRIAL_MACHINES
     if on_trial and not reports:
         return len(on_trial) + starting < MAX_TRIAL_MACHINES

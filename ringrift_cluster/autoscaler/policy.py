@@ -18,7 +18,7 @@ from ringrift_cluster.autoscaler.budget import BudgetChecker, is_over_budget
 from ringrift_cluster.autoscaler.costs import RentalCosts, is_node_alive, machines_yet_to_join
 from ringrift_cluster.autoscaler.demand import pending_demands
 from ringrift_cluster.autoscaler.launches import Capacity, choose_launches, expect_starting_machines
-from ringrift_cluster.autoscaler.machine_types import judged_offer
+from ringrift_cluster.autoscaler.machine_types import limit_offer_to_reports
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.trials import Trial
 from statemachine.artifacts import last_copies
@@ -68,7 +68,7 @@ def decide_scaling(
 ) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
-    offers = [judged_offer(offer, memory.rentals.types.get(offer.type)) for offer in offers]
+    offers = [limit_offer_to_reports(offer, memory.rentals.types.get(offer.type)) for offer in offers]
     nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
     expected = machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
@@ -123,10 +123,7 @@ def _failed_or_unaffordable(
     for name, trial in memory.trials.items():
         if trial.verdict and not records[name].gone and not _must_keep_machine(state, name, over_budget=False):
             failed.add(name)
-            yield (
-                name,
-                f"the machine does not run the work that {trial.type} is offered for: {trial.verdict.reason}",
-            )
+            yield name, f"the machine does not run the work that {trial.type} is offered for: {trial.verdict.reason}"
     queued = {name for name, rental in records.items() if rental.is_queued}
     costs = BudgetChecker(state, policy, rented, memory.rentals)
     remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]

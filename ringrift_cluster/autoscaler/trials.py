@@ -80,11 +80,12 @@ def assess_machines(
         if old is not None and (old.ending_ms or old.gone):
             continue
         peer = state.peers.get(name)
+        is_draining = peer is not None and peer.draining
         # A drained node and the nodes of a paused cluster are not expected to run anything.
-        is_excused = state.cluster.paused or (peer is not None and peer.draining)
+        is_excused = state.cluster.paused or is_draining
         machine = _Machine(state, name, terms, rental, offered_demands.get(terms.type, []))
-        verdict = None if is_excused else machine.verdict(join_timeout_ms(policy))
-        if machine.has_worked or verdict or not (machine.is_ending or (peer is not None and peer.draining)):
+        verdict = None if is_excused else machine.reach_verdict(join_timeout_ms(policy))
+        if machine.has_worked or verdict or not (machine.is_ending or is_draining):
             size = size_of(peer.facts) if peer is not None else None
             trials[name] = Trial(terms.type, terms.since_ms, size, machine.has_worked, machine.is_doubtful(), verdict)
     return trials
@@ -118,7 +119,7 @@ class _Machine:
     def is_doubtful(self) -> bool:
         return not self.has_worked and (self._has_wasted_job or self._is_late() or any(self._obstacles()))
 
-    def verdict(self, timeout_ms: int) -> Verdict | None:
+    def reach_verdict(self, timeout_ms: int) -> Verdict | None:
         """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
         ends_unused = self.is_ending and not self.has_worked
         is_overdue = self._unused_ms >= timeout_ms

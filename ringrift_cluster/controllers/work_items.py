@@ -51,8 +51,12 @@ def has_lost_input(state: State, item: Work) -> bool:
 
 def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
-    artifacts = ((digest, state.artifacts.get(digest)) for digest in digests)
-    by_holders = {artifact and artifact.holders: digest for digest, artifact in artifacts}
+    by_holders: dict[tuple[str, ...], str] = {}
+    for digest in digests:
+        artifact = state.artifacts.get(digest)
+        if artifact is None:
+            return True
+        by_holders[artifact.holders] = digest
     return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 

@@ -42,11 +42,14 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True, omit_d
             raise ValueError(f"`origins` has the digest {unknown[0][:64]!r}, which is not in `files`")
 
     @classmethod
-    def of(cls, commands: Sequence[RegisterOrphan]) -> OrphanRegistration:
-        files = [RegisterOrphan(*astuple(command)[: len(RegisterOrphan.__struct_fields__)]) for command in commands]
-        return cls(files, {cmd.digest: cmd.origin for cmd in commands if isinstance(cmd, RegisterOrphan2)})
+    def from_commands(cls, commands: Sequence[RegisterOrphan]) -> OrphanRegistration:
+        """Send the origins separately, because a node of release 0.4.0 accepts only `RegisterOrphan` in `files`."""
+        field_count = len(RegisterOrphan.__struct_fields__)
+        files = [RegisterOrphan(*astuple(command)[:field_count]) for command in commands]
+        origins = {command.digest: command.origin for command in commands if isinstance(command, RegisterOrphan2)}
+        return cls(files, origins)
 
-    def commands(self) -> list[RegisterOrphan]:
+    def to_commands(self) -> list[RegisterOrphan]:
         return [
             RegisterOrphan2(**asdict(file), origin=self.origins[file.digest]) if file.digest in self.origins else file
             for file in self.files

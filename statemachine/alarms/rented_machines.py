@@ -80,9 +80,8 @@ def _unsuitable_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
             "correct the provider's offer, or fix the machines and run "
             f"`ringrift-node fleet scaling --retry {next(iter(descriptions))}`"
         )
-        yield Alarm.of(
-            "unsuitable_machines", len(descriptions), text, f"; {'; '.join(descriptions.values())}; {advice}"
-        )
+        findings = "; ".join(descriptions.values())
+        yield Alarm.of("unsuitable_machines", len(descriptions), text, f"; {findings}; {advice}")
 
 
 def describe_unsuitable_types(rentals: Rentals) -> dict[str, str]:
@@ -91,18 +90,20 @@ def describe_unsuitable_types(rentals: Rentals) -> dict[str, str]:
     for machine_type, record in sorted(rentals.types.items()):
         findings = []
         if record.blocked or sum(report.was_too_small for report in record.reports) >= MAX_TRIAL_MACHINES:
-            findings.append(f"{machine_type} is too small for {record.blocked or 'the work'} ({_shortfalls(record)})")
-        for program in suspended_programs(record)[:1]:
-            failure = [failure for failure in record.failures if failure.program == program][-1]
-            findings.append(f"{machine_type} did not run {program} ({failure.machine}: {failure.reason})")
+            work_type = record.blocked or "the work"
+            findings.append(f"{machine_type} is too small for {work_type} ({_describe_shortfalls(record)})")
+        if programs := suspended_programs(record):
+            latest = next(failure for failure in reversed(record.failures) if failure.program == programs[0])
+            findings.append(f"{machine_type} did not run {latest.program} ({latest.machine}: {latest.reason})")
         if findings:
             descriptions[machine_type] = "; ".join(findings)
     return descriptions
 
 
-def _shortfalls(record: MachineTypeRecord) -> str:
+def _describe_shortfalls(record: MachineTypeRecord) -> str:
     """List the resources of which the latest node reported less than the provider offers."""
-    offered, reported = record.offered, record.reports[-1].size if record.reports else MachineSize()
+    offered = record.offered
+    reported = record.reports[-1].size if record.reports else MachineSize()
     amounts = (
         ("GPUs", offered.gpus, reported.gpus, ""),
         ("GPU memory", offered.gpu_memory_bytes >> 20, reported.gpu_memory_bytes >> 20, " MiB"),
@@ -135,10 +136,11 @@ def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
         return
     waited_ms, name, _ = max(idle, key=lambda entry: entry[:2])
     subject = "machine has" if len(idle) == 1 else "machines have"
+    spent_cents = sum(cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)
+    hourly_cents = sum(rental.cents for _, _, rental in idle)
     text = (
         f"{len(idle)} rented {subject} run no job for up to {waited_ms // 60_000} min, which has cost "
-        f"{sum(cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)} cents and costs "
-        f"{sum(rental.cents for _, _, rental in idle)} cents per hour"
+        f"{spent_cents} cents and costs {hourly_cents} cents per hour"
     )
     advice = (
         f"; run `ringrift-node fleet scaling` to see the autoscaler's decision, or terminate the machine that has been "

@@ -235,7 +235,9 @@ def end_ephemeral_token(txn: Txn, peer: str, reason: str) -> None:
 def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:
     """Revoke all tokens of a node."""
     names = [name for name, token in txn.state.tokens.items() if token.peer == peer and not token.ended]
-    for name in sorted(names) if txn.cluster.feature_level >= SORTED_REVOCATION_LEVEL else names:
+    if txn.cluster.feature_level >= SORTED_REVOCATION_LEVEL:
+        names.sort()
+    for name in names:
         _invalidate_token(txn, txn.tokens.require(name), reason)
 
 

@@ -74,7 +74,9 @@ class PeerIndexes:
 
 
 def _failed_work_types(node: Peer | None) -> list[str]:
-    return [failures.work_type for failures in (node and node.start_failures) or ()]
+    if node is None:
+        return []
+    return [failures.work_type for failures in node.start_failures or ()]
 
 
 def _move_node(index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]) -> None:

@@ -54,7 +54,7 @@ def suspended_programs(record: MachineTypeRecord) -> list[str]:
     return sorted(program for program, count in counts.items() if count >= MAX_TRIAL_MACHINES)
 
 
-def without_judgement(record: MachineTypeRecord) -> MachineTypeRecord:
+def discard_evidence(record: MachineTypeRecord) -> MachineTypeRecord:
     """Return a type's record without the evidence. The machines that supplied the evidence are not judged again."""
     launch_times = [report.launched_ms for report in record.reports]
     launch_times += [failure.launched_ms for failure in record.failures]

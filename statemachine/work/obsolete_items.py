@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from statemachine.errors import Code, Refused
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import Work
@@ -29,28 +27,29 @@ def missing_input_error(state: State, item: Work) -> str:
 
 def refuse_obsolete_retry(state: State, item: Work) -> None:
     """Refuse to retry an item that could not run, whose result would be ignored, or that would undo later training."""
-    for problem in _retry_problems(state, item) if state.cluster.feature_level >= LEVEL else ():
+    if state.cluster.feature_level >= LEVEL and (problem := _describe_retry_problem(state, item)):
         raise Refused(Code.CONFLICT, f"cannot retry work item {item.work!r}: {problem}")
 
 
-def _retry_problems(state: State, item: Work) -> Iterator[str]:
+def _describe_retry_problem(state: State, item: Work) -> str:
     spec = item.spec
     if error := missing_input_error(state, item):
-        yield f"{error}; upload the file, or add a new item"
+        return f"{error}; upload the file, or add a new item"
     test = state.gauntlets.get(spec.gauntlet) or state.plans.get(spec.gauntlet)
     if test is not None and test.status != "running":
-        yield f"its test {spec.gauntlet!r} is {test.status}; start a new test"
+        return f"its test {spec.gauntlet!r} is {test.status}; start a new test"
     if (branch := state.branches.get(spec.config)) is not None:
         # An item that was added after the branch had ended, such as a match between its models, does not depend on it.
         if branch.finished_at_ms and item.created_at_ms <= branch.finished_at_ms:
-            yield f"its branch {spec.config} is {branch.status}; start a new branch"
+            return f"its branch {spec.config} is {branch.status}; start a new branch"
         if item.seq < branch.since:
-            yield f"its branch {spec.config} has been restarted with other settings; the branch queues its own items"
+            return f"its branch {spec.config} has been restarted with other settings; the branch queues its own items"
     if _would_replace_newer_state(state, item):
-        yield (
+        return (
             f"{spec.config} has a newer model or training state, and training would continue from this item's older "
             "state instead; the pipeline queues the next training item itself"
         )
+    return ""
 
 
 def _would_replace_newer_state(state: State, item: Work) -> bool:
@@ -58,6 +57,8 @@ def _would_replace_newer_state(state: State, item: Work) -> bool:
     spec, template = item.spec, state.template(item.spec.template)
     if spec.work_type != "training" or item.reproduces or template is None or not template.state:
         return False
-    histories = state.index.artifacts.get((TRAINING_STATE, spec.config), ()), state.index.models.get(spec.config, ())
-    newest_seqs = (next(reversed(entries), (0, ""))[0] for entries in histories)
-    return max(newest_seqs) > item.seq
+    states = state.index.artifacts.get((TRAINING_STATE, spec.config), ())
+    models = state.index.models.get(spec.config, ())
+    newest_state_seq, _ = next(reversed(states), (0, ""))
+    newest_model_seq, _ = next(reversed(models), (0, ""))
+    return max(newest_state_seq, newest_model_seq) > item.seq

@@ -215,7 +215,7 @@ def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
 
 def test_an_origin_of_a_file_that_is_not_in_the_request_is_refused() -> None:
     files = [{"digest": "ab" * 32, "size_bytes": 1, "artifact_kind": "games", "holders": ["s"]}]
-    assert type(*msgspec.convert({"files": files}, OrphanRegistration).commands()) is RegisterOrphan
+    assert type(*msgspec.convert({"files": files}, OrphanRegistration).to_commands()) is RegisterOrphan
     with pytest.raises(msgspec.ValidationError, match="cdcd"):
         msgspec.convert({"files": files, "origins": {"cd" * 32: {}}}, OrphanRegistration)
 
@@ -394,6 +394,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_b
     async def go(nodes: Site) -> None:
         node = join(nodes, "restored", bucket=bucket, level=5)
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
+        await node.storage.inventory.reconcile()
         with monkeypatch.context() as patch:
             patch.setattr(S3ObjectStore, "contents", fail_listing)
             await audit(node)

@@ -96,9 +96,8 @@ class ClusterArtifactQueries:
         """Return the current metadata of the given files, omitting files that the cluster does not list."""
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
-            records |= await self.read(
-                partial(metadata_from_state, self.cluster_id, digests[start : start + READ_BATCH])
-            )
+            batch = digests[start : start + READ_BATCH]
+            records |= await self.read(partial(metadata_from_state, self.cluster_id, batch))
         return records
 
     async def models(self, holder: str) -> list[str]:

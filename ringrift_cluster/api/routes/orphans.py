@@ -56,7 +56,7 @@ async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcome
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
     to their artifact stores.
     """
-    commands = body.commands()
+    commands = body.to_commands()
     for reason in (await feature_level_errors(call, commands)).values():
         raise Problem(Code.INVALID, reason)
     return await commit_all(call, commands)

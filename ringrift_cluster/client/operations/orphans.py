@@ -35,7 +35,7 @@ class OrphanOperations(Resource):
     @operation
     def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
         """Register up to 200 orphaned files from another cluster as artifacts of this cluster."""
-        return self.session.change("/sync/orphans/register", Outcomes, OrphanRegistration.of(files))
+        return self.session.change("/sync/orphans/register", Outcomes, OrphanRegistration.from_commands(files))
 
     @operation
     def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:

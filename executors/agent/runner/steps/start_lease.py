@@ -59,13 +59,12 @@ async def _extend_lease_if_downloading(runner: JobContext) -> None:
     """
     transfers, lease_s = runner.context.transfers, runner.job.lease_ms / 1000
 
-    def received_bytes() -> int:
-        return transfers.fetched_bytes + sum(
-            download.received_bytes for download in transfers.active_downloads.values()
-        )
+    def count_received_bytes() -> int:
+        active_bytes = sum(download.received_bytes for download in transfers.active_downloads.values())
+        return transfers.fetched_bytes + active_bytes
 
     await asyncio.sleep(lease_s / 2)
-    bytes_before = received_bytes()
+    bytes_before = count_received_bytes()
     await asyncio.sleep(lease_s / 4)
-    if runner.job.full_lease_ms and received_bytes() > bytes_before:
+    if runner.job.full_lease_ms and count_received_bytes() > bytes_before:
         await _extend_lease(runner)

@@ -41,7 +41,7 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
 from statemachine.alarms.rented_machines import describe_unsuitable_types
-from statemachine.nodes.rentals import STEM, may_be_ours, suspended_machine_types, without_judgement
+from statemachine.nodes.rentals import STEM, discard_evidence, may_be_ours, suspended_machine_types
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
@@ -314,15 +314,14 @@ def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
     setting = client.setting("rentals")
     rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
     judged_types = {name for name, record in rentals.types.items() if record.reports or record.failures}
-    if machine_type not in {*suspended_machine_types(rentals), *judged_types}:
-        suspended = (
-            ", ".join(sorted({*suspended_machine_types(rentals), *describe_unsuitable_types(rentals)})) or "none"
-        )
+    suspended_types = {*suspended_machine_types(rentals), *describe_unsuitable_types(rentals)}
+    if machine_type not in suspended_types | judged_types:
+        suspended = ", ".join(sorted(suspended_types)) or "none"
         raise fail(f"machine type {machine_type!r} is not suspended; suspended types: {suspended}", EXIT_NOT_FOUND)
     failures = {name: count for name, count in rentals.failures.items() if name != machine_type}
-    types = {
-        name: without_judgement(record) if name == machine_type else record for name, record in rentals.types.items()
-    }
+    types = dict(rentals.types)
+    if machine_type in types:
+        types[machine_type] = discard_evidence(types[machine_type])
     value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures, types=types)).encode())
     client.change_setting("rentals", value, expected_version=setting.version, by="cli")
 
