@@ -300,15 +300,18 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.ephemeral:
         tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
-    elif txn.cluster.feature_level >= RETAINED_NODES_LEVEL and _has_last_trained_file(txn, node):
+    elif txn.cluster.feature_level >= RETAINED_NODES_LEVEL and _may_have_last_trained_file(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 
 
-def _has_last_trained_file(txn: Txn, node: Peer) -> bool:
-    """Return whether a model or a training state would count as lost if the node were removed."""
+def _may_have_last_trained_file(txn: Txn, node: Peer) -> bool:
+    """Return whether a model or a training state could be lost with the node, including its orphans after a restore."""
     state = txn.state
+    is_awaited = node.peer in (txn.cluster.orphaned_states or {})
+    if is_awaited and any(template.state for template in state.templates().values()):
+        return True
     remaining = last_copies.remaining_holders(state)
     for kind, config in state.index.held.get(node.peer, ()):
         if kind not in ("model", TRAINING_STATE):

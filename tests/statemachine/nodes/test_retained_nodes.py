@@ -7,11 +7,13 @@ from msgspec.structs import astuple
 
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.orphans import ReportOrphanedStates
 from statemachine.commands.peers import JoinEphemeralPeer, RemovePeer
 from statemachine.nodes import peers
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting
+from statemachine.types import VoterInfo
+from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting, template
 
 FILE = digest_of("file")
 RETENTION_MS = 200_000
@@ -53,3 +55,14 @@ def test_an_operator_can_retire_the_node():
     cluster = after_outage(TRAINING_STATE)
     cluster.do(RemovePeer("nas"))
     assert cluster.state.artifacts[FILE].holders == ()
+
+
+@pytest.mark.parametrize("has_reported", [False, True])
+@pytest.mark.parametrize("trains_with_state", [False, True])
+def test_a_node_whose_orphans_training_waits_for_stays_listed(has_reported, trains_with_state):
+    retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
+    cluster = given(RaiseFeatureLevel(5), retention, template(state=trains_with_state), node("nas"))
+    cluster.machine.begin_new_cluster("n" * 24, VoterInfo("a", "host:1"), "restored")
+    if has_reported:
+        cluster.do(ReportOrphanedStates("nas", (CONFIG,)))
+    assert ("nas" in cluster.after(RETENTION_MS + 30_000).state.peers) is trains_with_state
