@@ -15,6 +15,7 @@ from executors.engines import heuristic_weights, player_options, version_players
 from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import NODE_CODE, Role, placeholder_roles
+from ringrift_cluster.api.outside_paths import names_outside_path
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from statemachine.commands import Effect
@@ -36,8 +37,6 @@ from statemachine.work.project_versions import PROJECT
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 _PLAIN_WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9._,:=@/+-]*")
 _OPTION = re.compile(r"-[^0-9.]")
-#: Matches a path that leaves the job's directory, also within a list or in JSON, where a backslash could hide it.
-_OUTSIDE_PATH = re.compile(r"""(?:^|[\s=,;"'@])(?:/(?!\s)|~)|:/(?!/)|file:/|(?<![\w.])\.\.(?![\w.])|\\""")
 #: The inputs that the pipeline itself passes to its stages. A template reads them as data, wherever it names them.
 _DATA_INPUT = re.compile(r"a|b|model|weights|init|state|(?:games|data)(?:-.*)?")
 #: The parameters that can replace a stage's template with one that supports the engine.
@@ -189,8 +188,9 @@ def _value_problem(role: Role, value: str) -> str:
         return _ROLE_DESCRIPTIONS[role]
     if role is Role.ARGUMENT and _OPTION.match(value):
         return _ROLE_DESCRIPTIONS[role]
-    # A program may run or unpickle any file that an argument names.
-    return "contains a backslash, or a path outside the job's directory" if _OUTSIDE_PATH.search(value) else ""
+    if names_outside_path(value):
+        return "names a path outside the job's directory, and its extension is not that of a data file, such as .npz"
+    return ""
 
 
 def _is_operator_value(state: State, item: AddWork, template: Template | None, name: str, value: str) -> bool:
