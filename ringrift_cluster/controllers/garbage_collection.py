@@ -15,7 +15,7 @@ from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.indexes.artifacts import GamesEntry
 from statemachine.models import registry as model_registry
-from statemachine.schema.artifacts import HEURISTIC, RECORDS, TRAINING_STATE
+from statemachine.schema.artifacts import HEURISTIC, RECORDS, RECOVERED, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Training
@@ -28,6 +28,9 @@ from statemachine.work.window import totals_with_shared_games, trainable_game_fi
 MAX_EXPIRED = 50
 #: Earlier releases kept exports and by-products, so these expire only after the cluster reaches this feature level.
 OUTPUTS_LEVEL = 4
+#: Minimum lifetime of a registered orphan. Its nodes and buckets must see it listed, or it remains an orphan there, and
+#: training waits for an orphaned state however often the operator registers it.
+MIN_RECOVERED_LIFETIME_MS = 600_000
 #: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
 KINDS_WITH_OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, TRAINING_STATE})
 
@@ -62,8 +65,13 @@ def expired_artifacts(state: State) -> Iterator[Expiry]:
     listed = {version.digest for project in state.projects().values() for version in project.versions}
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
     for digest, reason in _artifacts_past_lifetime(state):
-        if not any(digest in users for users in in_use):
+        is_used = any(digest in users for users in in_use)
+        if not is_used and not _is_recently_recovered(state.artifacts[digest], state.now_ms):
             yield digest, reason
+
+
+def _is_recently_recovered(artifact: Artifact, now_ms: int) -> bool:
+    return artifact.job.startswith(RECOVERED) and now_ms < artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS
 
 
 def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:

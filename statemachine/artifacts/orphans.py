@@ -68,7 +68,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     if origin.state and kind != "model":
         raise Refused(Code.INVALID, f"file {cmd.digest[:12]} is of kind {kind}, but only a model has a training state")
     # The job distinguishes these kinds from imports. Files of other kinds would expire because their job is gone.
-    keeps_job = bool(origin.job) and kind in ("games", TRAINING_STATE)
+    keeps_job = bool(origin.job) and kind in ("games", "model", TRAINING_STATE)
     txn.artifacts.put(
         cmd.digest,
         Artifact(

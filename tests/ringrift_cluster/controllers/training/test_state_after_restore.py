@@ -14,7 +14,7 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     build_registration_commands,
     select_files_to_register,
 )
-from ringrift_cluster.controllers.garbage_collection import expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import MIN_RECOVERED_LIFETIME_MS, expired_artifacts
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.models import PromoteModel
@@ -22,10 +22,11 @@ from statemachine.commands.orphans import ReportOrphanedStates
 from statemachine.models.training_states import wait_for_state
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
+from statemachine.settings import Retention
 from statemachine.types import Evidence
 from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
 from tests.statemachine.test_recovery import FIRST
-from tests.support.state_machine import digest_of
+from tests.support.state_machine import digest_of, setting
 
 
 def orphans_of(lost: StatefulPipeline, restored: StatefulPipeline) -> list[OrphanedFile]:
@@ -81,6 +82,24 @@ def test_a_config_and_its_branches_wait_for_the_orphaned_states_of_any_of_them(o
     assert [wait_for_state(fleet.state, key) is not None for key in (fleet.key, branch)] == [waiting, waiting]
 
 
+@pytest.mark.parametrize(("first_generation", "expiring_kind"), [(1, TRAINING_STATE), (5, "model")])
+def test_registered_orphans_expire_only_after_their_nodes_had_time_to_see_them_listed(
+    first_generation: int, expiring_kind: str
+) -> None:
+    lost, empty = StatefulPipeline(score=0), StatefulPipeline(score=0)
+    orphans: dict[str, OrphanedFile] = {}
+    # A node also has the files that expired shortly before the cluster was lost.
+    for generation in range(first_generation, 6):
+        lost.train(generation)
+        orphans |= {file.digest: file for file in orphans_of(lost, empty)}
+    empty.apply(setting("retention", Retention(rejected_models=1)))
+    register(empty, list(orphans.values()))
+    assert not list(expired_artifacts(empty.state))
+
+    empty.idle(MIN_RECOVERED_LIFETIME_MS)
+    assert expiring_kind in {empty.state.artifacts[digest].kind for digest, _ in expired_artifacts(empty.state)}
+
+
 def test_an_empty_cluster_waits_if_only_the_models_survived() -> None:
     lost, empty = StatefulPipeline(score=4), StatefulPipeline(score=4)
     lost.train(3)
@@ -97,4 +116,5 @@ def test_an_import_displaces_recovered_imports_but_not_recovered_self_play_games
     assert sum(file.kind == "games" for file in orphans) > 1
 
     empty.apply(AddGames(digest_of("new import"), 10, lost.key, "node-0", 10**8))
+    empty.idle(MIN_RECOVERED_LIFETIME_MS)
     assert [digest for digest, _ in expired_artifacts(empty.state)] == [digest_of("old import")]
