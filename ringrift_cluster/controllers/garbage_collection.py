@@ -123,7 +123,11 @@ def _games_for_rollback(state: State, game: str) -> set[str]:
     earlier_texts = [takeover.settings[name][0] for takeover in recent.values() if name in takeover.settings]
     earlier_configs = [cast(GameConfig, settings_codec.decode(name, text)) for text in earlier_texts]
     limit = max(_retained_game_count(state, game, settings.training) for settings in (config, *earlier_configs))
-    files = [file for file in trainable_game_files(state, game) if file[2] not in recent]
+    files: list[GamesEntry] = []
+    for file in trainable_game_files(state, game):
+        _, _, owner, *_ = file
+        if owner not in recent:
+            files.append(file)
     borrowed: set[str] = set()
     expired = _expired_game_files(state, game, files, limit, borrowed)
     own_digests = {digest for _, digest, owner, *_ in files if owner == game}

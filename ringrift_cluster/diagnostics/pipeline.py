@@ -17,7 +17,7 @@ from statemachine.evaluation.elo import target_reached_reason
 from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
-from statemachine.models.training_states import wait_for_state
+from statemachine.models.training_states import find_reason_to_wait
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -89,7 +89,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
 
 
 def _explain_wait_for_state(state: State, key: str) -> str:
-    wait = wait_for_state(state, key)
+    wait = find_reason_to_wait(state, key)
     return f"waiting because {wait.cause}; {wait.advice}" if wait is not None else ""
 
 

@@ -67,7 +67,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
         raise Refused(Code.INVALID, f"file {cmd.digest[:12]} of kind {kind} requires a game config")
     if origin.state and kind != "model":
         raise Refused(Code.INVALID, f"file {cmd.digest[:12]} is of kind {kind}, but only a model has a training state")
-    # The job distinguishes these kinds from imports. Files of other kinds would expire because their job is gone.
+    # The job marks these kinds as recovered, not imported. Files of other kinds would expire because their job is gone.
     keeps_job = bool(origin.job) and kind in ("games", "model", TRAINING_STATE)
     txn.artifacts.put(
         cmd.digest,

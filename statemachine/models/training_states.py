@@ -46,7 +46,9 @@ def state_of_model(state: State, model: Model) -> str:
     if model.state:
         return model.state
     derivation = state.derivations.get(model.digest)
-    return derivation.state or "" if derivation is not None else ""
+    if derivation is None:
+        return ""
+    return derivation.state or ""
 
 
 def stored_states(state: State, key: str) -> list[StoredState]:
@@ -119,15 +121,15 @@ def trains_with_state(state: State, key: str) -> bool:
     return template is not None and template.state
 
 
-def wait_for_state(state: State, key: str) -> Wait | None:
+def find_reason_to_wait(state: State, key: str) -> Wait | None:
     """Return why a config's next training job must wait for its state, or None if the job can start."""
     if not trains_with_state(state, key):
         return None
-    if (wait := wait_for_orphans(state, key)) is not None:
+    if (wait := find_awaited_orphans(state, key)) is not None:
         return wait
     continued = state_to_continue(state, key)
     if continued is None:
-        return _wait_for_lost_states(state, key)
+        return _describe_lost_states(state, key)
     name = f"the newest training state ({continued.digest[:12]})"
     for digest, subject in ((continued.digest, name), (continued.model, f"the model of {name}")):
         if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
@@ -139,7 +141,7 @@ def wait_for_state(state: State, key: str) -> Wait | None:
     return None
 
 
-def wait_for_orphans(state: State, key: str) -> Wait | None:
+def find_awaited_orphans(state: State, key: str) -> Wait | None:
     """Return why a config may have newer states than the cluster lists, such as after a restore, or None.
 
     A config and its branches wait together, because a branch forks a state and a promotion brings one back.
@@ -157,7 +159,8 @@ def wait_for_orphans(state: State, key: str) -> Wait | None:
         return Wait(
             f"a newer training state may be on a node that has not reported its files since the restore "
             f"({_list_names(silent_nodes)})",
-            "start each node, or run `ringrift-node retire NODE` if it is gone for good",
+            "start each node, or run `ringrift-node retire NODE` if it is gone for good; if the node is running, check "
+            "its log for a store or bucket that it cannot list",
         )
     return None
 
@@ -166,7 +169,7 @@ def _list_names(names: Sequence[str]) -> str:
     return ", ".join(names[:MAX_NAMED]) + (", ..." if len(names) > MAX_NAMED else "")
 
 
-def _wait_for_lost_states(state: State, key: str) -> Wait | None:
+def _describe_lost_states(state: State, key: str) -> Wait | None:
     """A lost state stays registered and a removed state does not, so only a removal starts a new line of training."""
     lost = " ".join(stored.digest[:12] for stored in _continuable_states(state, key))
     if not lost:

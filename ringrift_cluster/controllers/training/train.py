@@ -42,7 +42,12 @@ from statemachine.artifacts.removals import training_with_preprocessing
 from statemachine.commands import FEATURE_LEVELS, Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
-from statemachine.models.training_states import state_to_continue, trains_with_state, wait_for_orphans, wait_for_state
+from statemachine.models.training_states import (
+    find_awaited_orphans,
+    find_reason_to_wait,
+    state_to_continue,
+    trains_with_state,
+)
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -105,7 +110,7 @@ def _training_items(state: State, key: str, config: GameConfig, totals: Totals) 
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if name is None or not (parent := _parent_model(state, key, config)):
         return []
-    if wait_for_state(state, key) is not None:
+    if find_reason_to_wait(state, key) is not None:
         return []
     inputs = [Input(name="init", digest=parent)]
     if trains_with_state(state, key) and (continued := state_to_continue(state, key)) is not None:
@@ -221,7 +226,7 @@ def _has_outdated_state(state: State, training: Work) -> bool:
     key = training.spec.config
     if not trains_with_state(state, key):
         return False
-    if wait_for_orphans(state, key) is not None:
+    if find_awaited_orphans(state, key) is not None:
         return True
     continued = state_to_continue(state, key)
     if continued is None or continued.is_forked:

@@ -63,7 +63,7 @@ REVERTS = {
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         {
-            f"{_CONTROLLERS}.training.train.wait_for_state": training_states.wait_for_orphans,
+            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.find_awaited_orphans,
             f"{_CONTROLLERS}.training.train.state_to_continue": _continue_from_reachable_state,
         },
     ),
@@ -73,8 +73,8 @@ REVERTS = {
     "restore-restarts-training": Revert(
         Rule.TRAINING,
         {
-            "statemachine.models.training_states.wait_for_orphans": lambda state, key: None,
-            f"{_CONTROLLERS}.training.train.wait_for_orphans": lambda state, key: None,
+            "statemachine.models.training_states.find_awaited_orphans": lambda state, key: None,
+            f"{_CONTROLLERS}.training.train.find_awaited_orphans": lambda state, key: None,
             "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
         },
     ),

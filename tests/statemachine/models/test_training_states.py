@@ -17,7 +17,7 @@ from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphane
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
-from statemachine.models.training_states import state_to_continue, wait_for_state
+from statemachine.models.training_states import find_reason_to_wait, state_to_continue
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH
@@ -167,7 +167,7 @@ def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_remov
     cluster.do(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
     assert waiting_count(cluster.restored()) == 2
     cluster.do(LeavePeer("c", 1), RemovePeer("c"))
-    assert (waiting_count(cluster), wait_for_state(cluster.state, OTHER_CONFIG)) == (1, None)
+    assert (waiting_count(cluster), find_reason_to_wait(cluster.state, OTHER_CONFIG)) == (1, None)
     cluster.do(ReportOrphanedStates("b"))
     assert (waiting_count(cluster), cluster.state.cluster.orphaned_states) == (0, UNSET)
     cluster.refuses(ReportOrphanedStates("c"), Code.NOT_FOUND)
