@@ -145,8 +145,9 @@ class Administrator:
             if machine.is_on and name in world.state.peers and world.state.peers[name].orphans:
                 for digest, metadata in machine.disk.orphans.items():
                     copies[digest][name] = OrphanedCopy(digest, 1_000, 0, metadata)
-        files = orphan_survey.select_files_to_register(map(orphan_survey.merge_orphan_copies, copies.values()))
-        commands = orphan_survey.build_registration_commands(files)
+        level = world.state.cluster.feature_level
+        files = orphan_survey.select_files_to_register(map(orphan_survey.merge_orphan_copies, copies.values()), level)
+        commands = orphan_survey.build_registration_commands(files, level)
         for command in commands:
             world.cluster.apply(command)
         for command in commands:

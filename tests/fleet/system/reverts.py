@@ -79,6 +79,9 @@ REVERTS = {
         },
     ),
     "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.RETAINED_NODES_LEVEL": NEVER}),
+    "recovered-state-expires": Revert(
+        Rule.PROGRESS, {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0}
+    ),
     "outage-deletes-state": Revert(
         Rule.FILES, {f"{_CONTROLLERS}.training.state.stored_states": _list_reachable_states}
     ),

@@ -66,7 +66,8 @@ class Storage:
             has_restarted = self._listed_incarnations.get(machine.name) != machine.incarnation
             if has_restarted or self._world.is_due_every(LISTING_MINUTES):
                 self._list_store(machine)
-            self._restore_listed_orphans(machine)
+                # A node may notice a registration late, after retention has run.
+                self._restore_listed_orphans(machine)
             self._report_new_files(machine)
             self._evict(machine)
             self._report_orphans(machine)

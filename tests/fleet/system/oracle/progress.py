@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from statemachine.commands import Command
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.query_results import Alarm
 from statemachine.schema.work import OPEN_WORK
 from tests.fleet.system.findings import Rule
 from tests.fleet.system.oracle.training import TrainingOracle
-from tests.fleet.system.units import HOUR_MS
+from tests.fleet.system.units import HOUR_MS, MINUTE_MS
 from tests.fleet.system.world import World
 
 #: The longest time without a model and without an explanation. A training job takes 12 minutes.
 MAX_SILENCE_MS = 3 * HOUR_MS
+#: The time in which a running node must notice that its orphan has been registered.
+MAX_REGISTRATION_MS = 10 * MINUTE_MS
 #: The alerts that explain why a config does not train, if they name that config.
 CAUSES = frozenset(
     {"stalled", "starved", "unserved_champion", "training_state_unavailable", "failing_selfplay", "failed_tests"}
@@ -24,6 +28,19 @@ class ProgressOracle:
         self._world = world
         self._training = training
         self._explained_at_ms = dict.fromkeys(configs, 0)
+        #: When each orphan was first registered, by digest, node and incarnation of the node.
+        self._registered_at_ms: dict[tuple[str, str, int], int] = {}
+        world.cluster.observers.append(self._check_registration)
+
+    def _check_registration(self, command: Command) -> None:
+        """Report an orphan that must be registered again although its node has been running since the first time."""
+        if not isinstance(command, RegisterOrphan):
+            return
+        now_ms = self._world.now_ms
+        for node in command.holders:
+            key = command.digest, node, self._world.machines[node].incarnation
+            if now_ms - self._registered_at_ms.setdefault(key, now_ms) > MAX_REGISTRATION_MS:
+                self._world.findings.report(Rule.PROGRESS, f"{command.digest[:12]} is still an orphan on {node}")
 
     def check_alerts(self, alerts: Sequence[Alarm]) -> None:
         now_ms = self._world.now_ms
