@@ -74,7 +74,7 @@ def register(
     name: Annotated[str, Option(help="For files without metadata: the original file name.")] = "",
     dry_run: DryRun = False,
 ) -> None:
-    """Register the models, training states and games of other clusters. They keep their config and provenance.
+    """Register orphaned models, training states and games. They keep their config and provenance.
 
     Files of other kinds are registered only if you specify their digests. Files without metadata also need --kind and
     --config, and games need --games.
