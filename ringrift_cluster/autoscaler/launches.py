@@ -36,6 +36,7 @@ class Capacity:
         self._demands = demands
         self.items = sum(demand.items for demand in demands)
         self.node_count = len(nodes)
+        self._pending_per_node = policy.pending_per_node
         self._wanted_nodes = -(-self.items // policy.pending_per_node)
         #: The demands that no node can run.
         self.unrunnable = [demand for demand in demands if not any(self._runs(node, demand) for node in healthy_nodes)]
@@ -51,6 +52,12 @@ class Capacity:
         """The demands that need another node, starting with those that no node can run."""
         others = [demand for demand in self._demands if demand not in self.unrunnable] if self.shortfall > 0 else []
         return [*self.unrunnable, *others]
+
+    def has_backlog_for(self, offer: MachineOffer) -> bool:
+        """Check whether the items that a type can run justify another node, without counting any other items."""
+        node = offer.idle_node()
+        items = sum(demand.items for demand in self._demands if self._runs(node, demand))
+        return items > self.node_count * self._pending_per_node
 
     def expect(self, offer: MachineOffer | None) -> None:
         """Count a machine that has yet to join. `offer` is None if the provider does not currently offer its type."""
@@ -180,12 +187,20 @@ class _LaunchStep:
         count = min(max(self._capacity.shortfall, 1), self._max_machines)
         for demand in self._capacity.unmet_demands:
             offers = self._suitable_offers([demand])
+            if demand not in self._capacity.unrunnable:
+                offers = [offer for offer in offers if self._would_relieve_backlog(offer)]
             for _ in range(-(-demand.items // self._policy.pending_per_node)):
                 if len(self.chosen) == count:
                     return
                 offer = next(self._within_type_limits(offers), None)
                 if offer is None or not self._add(offer, [demand]):
                     break
+
+    def _would_relieve_backlog(self, offer: MachineOffer) -> bool:
+        """Check that a type is not launched because of a backlog for which its machines have proved too small."""
+        record = self._records.get(offer.type)
+        has_proved_too_small = record is not None and any(report.was_too_small for report in record.reports)
+        return not has_proved_too_small or self._capacity.has_backlog_for(offer)
 
     def add_for_selfplay(self) -> None:
         """Add the machines with the lowest price per self-play job, up to the rate that the budgets can sustain."""

@@ -305,3 +305,14 @@ async def test_nothing_is_launched_for_work_that_no_machine_could_start(obstacle
         site.replica.run(PauseCluster(True) if obstacle == "paused" else DropHolder(games, "n"))
     await site.wait(3)
     assert site.cloud.created == []
+
+
+@pytest.mark.parametrize(("cpu_items", "launches"), [(1, 0), (40, 1)])
+async def test_a_type_without_a_working_gpu_is_launched_only_for_a_backlog_that_it_can_run(cpu_items, launches):
+    site = RentedSite(reporting(gpus=()))
+    site.add_items(40)
+    await site.wait(30)
+    assert (len(site.cloud.created), site.machines) == (2, {})
+    site.add_items(cpu_items, Needs(), stem="cpu")
+    await site.poll()
+    assert min(len(site.cloud.created) - 2, 1) == launches
