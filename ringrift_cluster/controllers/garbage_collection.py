@@ -66,12 +66,17 @@ def expired_artifacts(state: State) -> Iterator[Expiry]:
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
     for digest, reason in _artifacts_past_lifetime(state):
         is_used = any(digest in users for users in in_use)
-        if not is_used and not _is_recently_recovered(state.artifacts[digest], state.now_ms):
+        if not is_used and not _is_recently_recovered(state, state.artifacts[digest]):
             yield digest, reason
 
 
-def _is_recently_recovered(artifact: Artifact, now_ms: int) -> bool:
-    return artifact.job.startswith(RECOVERED) and now_ms < artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS
+def _is_recently_recovered(state: State, artifact: Artifact) -> bool:
+    if state.now_ms >= artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS:
+        return False
+    if artifact.job:
+        return artifact.job.startswith(RECOVERED)
+    # A recovered import looks like any import, but its node reports orphans until it has seen the file listed.
+    return not state.index.with_orphans.isdisjoint(artifact.holders)
 
 
 def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:

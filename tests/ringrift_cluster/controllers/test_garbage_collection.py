@@ -12,6 +12,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
+from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
@@ -205,6 +206,15 @@ def test_a_branch_promotion_keeps_the_games_that_a_rollback_needs_for_a_while(ch
     assert set(forgotten(rolled_back)).isdisjoint(digests("g1", "g2"))
     cluster.after(62_000, beating=("a",))
     assert set(forgotten(cluster)) >= set(digests("g0", "g1", "g2"))
+
+
+def test_an_import_that_has_expired_stays_while_its_node_may_still_have_it_as_an_orphan() -> None:
+    cluster = playing()
+    cluster.do(ReportOrphans("a", {"a": 1}), AddGames(digest_of("recovered"), 9, CONFIG, "a", 5))
+    play(cluster, "g0", "g1")
+    assert forgotten(cluster) == []
+    cluster.do(ReportOrphans("a", {}))
+    assert forgotten(cluster) == digests("recovered")
 
 
 def output(name: str, kind: str = "dataset") -> Output:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from statemachine.commands import Command
+from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.query_results import Alarm
 from statemachine.schema.work import OPEN_WORK
@@ -34,6 +35,9 @@ class ProgressOracle:
 
     def _check_registration(self, command: Command) -> None:
         """Report an orphan that must be registered again although its node has been running since the first time."""
+        if isinstance(command, RemoveArtifacts):
+            registrations = self._registered_at_ms.items()
+            self._registered_at_ms = {key: at_ms for key, at_ms in registrations if key[0] not in command.digests}
         if not isinstance(command, RegisterOrphan):
             return
         now_ms = self._world.now_ms
