@@ -69,8 +69,8 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
             load.goes_on()
     assert not load.failures
     for node in plain.nodes.values():
-        with pytest.raises(httpx.HTTPError):
-            httpx.get(f"http://127.0.0.1:{node.port}/health", timeout=5.0)
+        refusal = httpx.get(f"http://127.0.0.1:{node.port}/health", timeout=5.0)
+        assert (refusal.status_code, refusal.json()["code"]) == (400, "invalid")
 
     def everyone_is_https() -> bool:
         for node in plain.nodes.values():
