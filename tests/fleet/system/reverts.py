@@ -26,7 +26,7 @@ from tests.fleet.system.run import Outcome, simulate
 NEVER = 1_000
 _CONTROLLERS = "ringrift_cluster.controllers"
 _build_origin = orphan_survey._build_origin
-_is_artifact_lost = work_items.is_artifact_lost
+_any_artifact_lost = work_items._any_artifact_lost
 
 
 class Revert(NamedTuple):
@@ -112,10 +112,9 @@ REVERTS = {
         {
             "statemachine.work.obsolete_items.LEVEL": NEVER,
             f"{_CONTROLLERS}.training.train._cancel_if_outdated": lambda state, training: [],
-            f"{_CONTROLLERS}.work_items.is_artifact_lost": (
-                lambda state, digest: digest in state.artifacts and _is_artifact_lost(state, digest)
+            f"{_CONTROLLERS}.work_items._any_artifact_lost": (
+                lambda state, digests: _any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
             ),
-            f"{_CONTROLLERS}.training.train.is_available": (lambda state, digest: not _is_artifact_lost(state, digest)),
         },
     ),
     "test-outlives-branch": Revert(
