@@ -264,4 +264,5 @@ $(VENV)/.bench: pyproject.toml constraints.txt
 	@touch $@
 
 clean: ## remove the virtual environments, caches and demo data
-	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage site
+	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage site \
+		.long-checks

@@ -19,7 +19,8 @@ def main(arguments: Sequence[str], checks: Sequence[Check] = CHECKS, directory: 
     parser.add_argument("only", nargs="*", metavar="CHECK", help="the checks to run; default: all")
     parser.add_argument("--skip", action="append", default=[], metavar="CHECK", help="a check to exclude")
     parser.add_argument("--list", action="store_true", help="show which checks would run, and run nothing")
-    parser.add_argument("--logs", type=Path, default=directory / ".cache/long-checks", help="the directory for logs")
+    # The logs are not in .cache, because `make docs` empties that directory.
+    parser.add_argument("--logs", type=Path, default=directory / ".long-checks", help="the directory for logs")
     parser.add_argument("--limit-minutes", type=float, default=120.0, help="the time limit of one check")
     options = parser.parse_args(arguments)
     targets = [check.target for check in checks]

@@ -21,6 +21,8 @@ good unsupported:
 \t@echo $@ ran
 bad:
 \t@echo cause >&2; exit 3
+docs:
+\t@rm -rf .cache
 checkout:
 \t@echo $(CHECKOUT)
 hanging:
@@ -42,11 +44,11 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def read_logs(project: Path) -> dict[str, str]:
-    return {log.stem: log.read_text() for log in project.glob(".cache/long-checks/*.log")}
+    return {log.stem: log.read_text() for log in project.glob(".long-checks/*.log")}
 
 
 def read_statuses(project: Path) -> dict[str, str]:
-    *lines, _totals = (project / ".cache/long-checks/summary.txt").read_text().splitlines()
+    *lines, _totals = (project / ".long-checks/summary.txt").read_text().splitlines()
     return {line.split()[1]: line.split()[0] for line in lines}
 
 
@@ -67,6 +69,11 @@ def test_a_failure_fails_the_run_but_does_not_end_it(
     output = capsys.readouterr().out
     assert "needs magic" in output
     assert "STAND_IN_CHECKOUT" in output
+
+
+def test_the_logs_survive_a_check_that_empties_the_cache(project: Path) -> None:
+    assert main([], (Check("good"), Check("docs")), project) == 0
+    assert read_logs(project).keys() == {"good", "docs"}
 
 
 def test_checks_can_be_selected_and_excluded(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
