@@ -84,6 +84,7 @@ def train(job: int, out: Path, state: Path, folder: Path) -> None:
     with (folder / "starts").open("a") as starts:
         starts.write(f"{json.dumps(start)}\n")
     verdict_file = folder / "verdicts" / str(job)
+    # The scenario decides when this process ends, by writing the file. The interval affects no result.
     while not verdict_file.exists():
         time.sleep(0.05)
     Record("model", job, continued + 1, verdict_file.read_text()).write(out / "model")
