@@ -1,4 +1,9 @@
-"""Tracks the feature level at which each field was added, and derives the Struct types of older releases."""
+"""The rules that each feature level adds. The value of each constant is the first level at which its rule applies.
+
+Ask `cluster.supports(RULE)`, or `level >= RULE` for a plain level. Fields, commands, tables and setting groups declare
+their level with the same constants. Stored logs replay through the code for lower levels, so keep that code, and never
+change the value of a released rule.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +18,203 @@ from msgspec.structs import asdict, fields
 
 #: A level higher than any real feature level.
 NEWEST = 1_000
+
+#: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
+BASE_LEVEL = 1
+
+# Level 2
+
+#: A work item can take the outputs of its dependencies as inputs, which preprocessing stages rely on.
+CHAINED_WORK = 2
+#: The training window, the number of training steps and the parameters of a stage can depend on the number of games.
+ADAPTIVE_TRAINING = 2
+#: Only a lost gating match of full length rejects a candidate. Other matches can be cancelled, resumed or repeated.
+REPEATABLE_GATING = 2
+#: A rejected model can be promoted if its file still exists, and promotion events state their reason.
+PROMOTION_OF_REJECTED_MODELS = 2
+#: A candidate must pass checks against the baselines before it is promoted.
+BASELINE_CHECKS = 2
+#: A new champion plays against its predecessor, and is rolled back if it is weaker.
+REGRESSION_CHECKS = 2
+#: Champions play additional games that improve their ratings.
+RATING_GAMES = 2
+#: A sample of the evaluations is repeated on another node. These matches are stored as void.
+MATCH_AUDITS = 2
+#: All matches of a node can be voided at once, and a voided match is also subtracted from a finished gauntlet.
+MATCH_CORRECTIONS = 2
+#: Tournaments and A/B tests exist, as rows of the table `plans`.
+MATCH_PLANS = 2
+#: Parameter searches exist.
+PARAMETER_SEARCHES = 2
+#: The speed of each device is recorded. It determines the size of a job and the number of jobs that share a GPU.
+SPEED_MEASUREMENT = 2
+#: The machine time of each work type and config is recorded.
+USAGE_ACCOUNTING = 2
+#: The setting `schedule` and a config's `boost` control the fair share of machine time.
+FAIR_SHARE_SETTINGS = 2
+#: Failures of every error class are compared across nodes, and at most half of a hardware class is quarantined.
+FAIR_QUARANTINE = 2
+#: The backoff of a work item also grows with each requeue that does not count as an attempt.
+BLAMELESS_BACKOFF = 2
+#: A template can derive several counts from one output file, and can count duplicate games once.
+EXTRA_OUTPUT_COUNTS = 2
+#: A template can exclude paths from the copy of its tree.
+TREE_EXCLUSIONS = 2
+#: Heartbeats report the CPU and RAM load of the machine.
+LOAD_REPORTS = 2
+#: The settings `machine/NAME` exist and can be removed.
+MACHINE_INVENTORY = 2
+#: The setting `autoscaling` exists.
+AUTOSCALING = 2
+
+# Level 3
+
+#: Dependencies must exist. Dependents keep them from deletion, get their files in queue order, and fail with them.
+STRICT_DEPENDENCIES = 3
+#: A job that does not start in time is asked to stop before its work item is requeued.
+STOP_BEFORE_REQUEUE = 3
+#: The first few jobs of a work item that an external signal kills do not count as attempts.
+FREE_EXTERNAL_KILLS = 3
+#: Nodes report which programs they can run, and release the jobs whose program they lack.
+PROGRAM_STATUS = 3
+#: Projects have code versions, which are replicated like models. Jobs and artifacts record their version.
+CODE_VERSIONS = 3
+#: The lineage of each new model is stored.
+MODEL_LINEAGE = 3
+#: A model can be protected from deletion together with its training data, and can be reproduced.
+MODEL_REPRODUCTION = 3
+#: Imported games count towards training.
+GAME_IMPORTS = 3
+#: The games in a file are counted once, even if several jobs produce the same file.
+GAME_DEDUPLICATION = 3
+#: An evaluation without `participant_a` needs no match result, so that a player can play against itself.
+UNRATED_EVALUATIONS = 3
+#: A template can declare how many seats a player has. Gating matches are calibrated if it does not.
+SEAT_COUNTS = 3
+#: An artifact with heuristic weights can be used as a player, so that the weights can be tuned.
+HEURISTIC_PLAYERS = 3
+#: Self-play stops while the champion's rating is at least the config's `target_elo`.
+TARGET_ELO = 3
+#: A config can name the stages that show a game and that play against a user.
+SHOW_AND_PLAY_STAGES = 3
+#: The built-in workloads of all nodes support line features and softened policy targets.
+LINE_FEATURES = 3
+#: Experiment branches exist.
+EXPERIMENT_BRANCHES = 3
+#: Population-based training exists.
+POPULATION_TRAINING = 3
+#: The machine time and money that each config spends on its pipeline are recorded.
+SPENDING_ACCOUNTING = 3
+#: A machine in the inventory can have jump hosts, a directory and a price.
+MACHINE_DETAILS = 3
+#: The setting `rentals` is replicated. Below this level, each new leader starts without rental records.
+RENTAL_RECORDS = 3
+#: Autoscaling can have a daily and a monthly budget.
+PERIOD_BUDGETS = 3
+#: Events have more details, such as the work type and config, and a rejected model keeps the evidence against it.
+EVENT_DETAILS = 3
+
+# Level 4
+
+#: A work item can run on several nodes.
+GANGS = 4
+#: Checkpoints are copied to other nodes while their job runs, several are kept, and problems with them are reported.
+CHECKPOINT_REPLICATION = 4
+#: A stage can take all outputs of the previous stage, up to a limit, and takes a training state only by name.
+MULTIPLE_OUTPUT_INPUTS = 4
+#: An output can be a directory.
+DIRECTORY_OUTPUTS = 4
+#: Stages can follow training, and the last of them produces the model.
+STAGES_AFTER_TRAINING = 4
+#: A training job can leave a state for the next one. States are recorded with their models and replicated like them.
+TRAINING_STATES = 4
+#: A training item can read more files than its inputs can list.
+LARGE_TRAINING_WINDOWS = 4
+#: The games of an evaluation are stored as records. Records are never trained on or counted as duplicate games.
+GAME_RECORDS = 4
+#: Exports, training states and other outputs of the pipeline expire.
+OUTPUT_EXPIRY = 4
+#: An operator can remove artifacts, so a training job cannot have seen more games than its config still has.
+ARTIFACT_REMOVAL = 4
+#: Nodes report their orphaned files to the cluster, and an operator can register those files.
+ORPHAN_REGISTRATION = 4
+#: An imported model keeps the name of its file.
+MODEL_FILE_NAMES = 4
+#: A config can promote every candidate without a gating match.
+UNGATED_PROMOTION = 4
+#: A config can have only an evaluation stage.
+EVALUATION_ONLY_CONFIGS = 4
+#: New gating matches and A/B tests use the exact log-likelihood ratio instead of the normal approximation.
+EXACT_LLR = 4
+#: An A/B test can be a one-sided SPRT, and players can have options.
+PLAN_OPTIONS = 4
+#: A search can evaluate its best candidate again, and its parameter names can be long or contain spaces.
+SEARCH_CONFIRMATIONS = 4
+#: The leader fits the rating for `target_elo` in a worker thread, and records it in the state.
+RECORDED_RATINGS = 4
+#: All nodes fill in the placeholders of launchers and engine tests, and build the code versions of players.
+AUTOMATIC_PLACEHOLDERS = 4
+#: The built-in workloads of all nodes accept `--openspiel`.
+OPENSPIEL_GAMES = 4
+#: The cluster can store every setting that a project declares. Move this rule up when projects gain a setting.
+ALL_PROJECT_SETTINGS = 4
+#: The take-over of a branch checks that its files still exist, and take-overs can be undone in sequence.
+CHECKED_TAKEOVERS = 4
+#: A branch whose changes are nested too deeply to decode is refused as invalid, not with an internal error.
+BRANCH_NESTING_CHECK = 4
+#: A branch records how many positions its parent had.
+BRANCH_POSITION_COUNTS = 4
+#: A job may produce the same model as another branch of its config.
+MODELS_SHARED_BY_BRANCHES = 4
+#: The spending of a job without a config is not recorded.
+SPENDING_REQUIRES_CONFIG = 4
+#: The history of prices is recorded, prices can be fractions of a cent, and the setting `billing` exists.
+PRICE_HISTORY = 4
+#: Autoscaling can launch machines for self-play until the budget is used.
+FILL_BUDGET = 4
+#: Autoscaling can launch pilots through a batch scheduler. They run as ephemeral nodes.
+PILOTS = 4
+#: Nodes and join tokens can be ephemeral.
+EPHEMERAL_NODES = 4
+#: A join token can be revoked together with the tokens of its nodes.
+JOIN_TOKEN_REVOCATION = 4
+#: Another machine cannot join with the ID of a live node, even if it has the same address.
+CLONE_REJECTION = 4
+#: Heartbeats report the GPUs that running jobs leave idle.
+IDLE_GPU_REPORTS = 4
+#: A node records when its drain started.
+DRAIN_START_TIMES = 4
+#: The settings `controller/NAME` can be removed.
+CONTROLLER_SETTING_REMOVAL = 4
+#: Stored texts have their current wording (see `stored_texts`), and a late start names the build that delayed it.
+REWORDED_TEXTS = 4
+
+# Level 5
+
+#: An agent's job has a short lease until it starts, so that the item of a silent node can safely be requeued early.
+START_LEASES = 5
+#: Nodes record the jobs that failed to start on them.
+START_FAILURE_RECORDS = 5
+#: An obsolete work item cannot be retried, and an item with a deleted input is not requeued.
+OBSOLETE_ITEM_CHECKS = 5
+#: A token from a join token ends unless its node registers in time.
+REGISTRATION_DEADLINES = 5
+#: The tokens of a removed node end in the order of their names instead of in table order.
+SORTED_TOKEN_REVOCATION = 5
+#: A removed node is dropped from its artifacts in digest order. Table order can differ after a snapshot of 0.4.0.
+SORTED_HOLDER_REMOVAL = 5
+#: Only an operator removes a dead node with the last copy of a model or a training state, since its disk may be intact.
+DEAD_NODE_RETENTION = 5
+#: A copy on a node that is leaving does not allow another node to release its own copy.
+RELEASE_REQUIRES_REMAINING_COPY = 5
+#: Orphaned training states are reported and registered, and registered files keep their origin.
+ORPHAN_ORIGINS = 5
+#: A restore or recovery records the previous cluster ID, which identifies the machines that it rented.
+EARLIER_CLUSTER_IDS = 5
+#: Undoing a take-over replaces a champion that the branch has gained, and resumes no branch whose states have expired.
+LATE_TAKEOVER_UNDO = 5
+#: `rentals.types` is replicated. Below this level, the records last until the leader or `autoscaling` changes.
+MACHINE_TYPE_RECORDS = 5
 
 S = TypeVar("S", bound=Struct)
 

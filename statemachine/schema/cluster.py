@@ -33,6 +33,10 @@ class Cluster(Struct, frozen=True, gc=False):
     #: reported since a restore or recovery. A node that has reported no such state has no entry.
     orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(5)] = UNSET
 
+    def supports(self, rule: int) -> bool:
+        """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""
+        return self.feature_level >= rule
+
 
 class Setting(Struct, frozen=True, gc=False):
     name: str
