@@ -47,9 +47,9 @@ class TaskReport:
         self.last_error = f"{type(error).__name__}: {error}"
         self.failed_rounds += 1
 
-    def mark_healthy(self, bad_rounds: int) -> None:
-        """Clear the last error after a healthy run, if the number of failed iterations still equals `failed_rounds`."""
-        if self.failed_rounds == bad_rounds:
+    def mark_healthy(self, failed_rounds_at_start: int) -> None:
+        """Clear the last error after a healthy run, unless an iteration has failed since the run started."""
+        if self.failed_rounds == failed_rounds_at_start:
             self.last_error = ""
 
     def mark_idle(self) -> None:

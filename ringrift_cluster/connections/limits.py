@@ -223,7 +223,10 @@ def raw_rejection_response(problem: Problem) -> bytes:
 
 
 class LimitedHttpConnection(HttpToolsProtocol):
-    """An HTTP connection that enforces `ConnectionLimits`. `Connections.protocol` sets the shared class attributes."""
+    """An HTTP connection that enforces `ConnectionLimits`.
+
+    `ConnectionTracker.protocol` sets the shared class attributes.
+    """
 
     all: ConnectionTracker
     why_refused: Callable[[bytes, Headers], str]
@@ -335,7 +338,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         super().on_response_complete()
         if unread_body and self.expect_100_continue and not self._body_bytes:
             # The client never received 100 Continue, so its next bytes could be either the body or a new request.
-            self._lingering_close()
+            self._close_after_draining_input()
         elif (
             self._pending_rejection is not None
             and not self._is_response_in_progress()
@@ -390,7 +393,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
             # Notify a handler that is still reading the request body of the disconnect.
             self.cycle.disconnected = True
             self.cycle.message_event.set()
-        self._lingering_close()
+        self._close_after_draining_input()
 
     def cut(self, reason: str) -> None:
         """Abort the connection immediately, without sending a response."""
@@ -398,7 +401,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self.all.leave(self)
         self.transport.abort()
 
-    def _lingering_close(self) -> None:
+    def _close_after_draining_input(self) -> None:
         # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
         if self._linger_until is None and self.transport.can_write_eof() and not self.transport.is_closing():
             self._linger_until = self.all.clock() + LINGER_S

@@ -238,7 +238,7 @@ class HttpListener:
         await asyncio.wait({self._accept_task, *self._handshake_tasks})
 
     def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
-        task = asyncio.get_running_loop().create_task(self._handshake(client_socket))
+        task = asyncio.get_running_loop().create_task(self._establish_connection(client_socket))
         connection = PendingConnection(origin, task.cancel)
         self._handshake_tasks.add(task)
 
@@ -256,11 +256,11 @@ class HttpListener:
             self._refusals["too_many_handshakes"] += 1
             evicted.close()
 
-    async def _handshake(self, client_socket: socket.socket) -> None:
+    async def _establish_connection(self, client_socket: socket.socket) -> None:
         try:
             if self._tls is not None and not self._allow_plaintext and not await self._begins_with_tls(client_socket):
                 self._refusals["tls"] += 1
-                await _send_tls_required(client_socket)
+                await _send_tls_required_error(client_socket)
                 return
             await create_server_transport(
                 client_socket, self._protocol, self._tls, HANDSHAKE_TIMEOUT_S, clear_too=self._allow_plaintext
@@ -275,7 +275,7 @@ class HttpListener:
             return await starts_with_tls_record(client_socket)
 
 
-async def _send_tls_required(client_socket: socket.socket) -> None:
+async def _send_tls_required_error(client_socket: socket.socket) -> None:
     """Send an unencrypted error response to a client that used plain HTTP on a TLS port."""
     loop = asyncio.get_running_loop()
     with client_socket, contextlib.suppress(OSError, TimeoutError):

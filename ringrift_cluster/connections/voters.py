@@ -1,6 +1,6 @@
 """Selects the voter that a node sends each kind of request to, and fails over to the next voter.
 
-Raft log and snapshots    from `current`, until `rotate` switches to the next voter       (feed.voter_client)
+Raft log and snapshots    from `current`, until `rotate` switches to the next voter       (replication.voter_client)
 requests to this node     through a reverse tunnel to the voter that streams the log      (relay.client)
 commands, leadership      to the leader first, then to the other voters
 heartbeats                to `current` first, which spreads the load across voters
@@ -147,14 +147,14 @@ class VoterConnection:
         """
         body = _encode([bytes(command) for command in commands])
 
-        async def ask(voter: str, remaining_s: float) -> rp.Proposed:
+        async def send_request(voter: str, remaining_s: float) -> rp.Proposed:
             wait = {"timeout": min(remaining_s, MAX_WAIT_S)}
-            return await self._post(voter, PROPOSE, body, _decode_proposed, remaining_s + 1.0, params=wait)
+            return await self._post_to_voter(voter, PROPOSE, body, _decode_proposed, remaining_s + 1.0, params=wait)
 
         # An empty proposal (a barrier) changes nothing, so it is safe to retry.
         retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
         return await self._request_with_failover(
-            self._voters_leader_first, ask, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
+            self._voters_leader_first, send_request, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
         )
 
     async def heartbeat(self, beat: Beat, timeout_s: float) -> int:
@@ -164,33 +164,37 @@ class VoterConnection:
         """
         body = _encode(beat)
 
-        async def ask(voter: str, remaining_s: float) -> _HeartbeatResponse:
-            return await self._post(voter, HEARTBEAT, body, _decode_beat, remaining_s)
+        async def send_request(voter: str, remaining_s: float) -> _HeartbeatResponse:
+            return await self._post_to_voter(voter, HEARTBEAT, body, _decode_beat, remaining_s)
 
-        return (await self._request_with_failover(self._order.copy, ask, timeout_s)).index
+        return (await self._request_with_failover(self._order.copy, send_request, timeout_s)).index
 
     async def transfer_leadership(self, target: str | None) -> str:
         """Request a leadership transfer and return the ID of the new leader. Raises ReplicaError."""
         body = msgspec.json.encode({"target": target} if target else {})
 
-        async def ask(voter: str, remaining_s: float) -> Transferred:
+        async def send_request(voter: str, remaining_s: float) -> Transferred:
             within_s = min(remaining_s, TRANSFER_TIMEOUT_S)
-            return await self._post(voter, "/admin/election/start", body, _decode_leader, within_s, "application/json")
+            return await self._post_to_voter(
+                voter, "/admin/election/start", body, _decode_leader, within_s, "application/json"
+            )
 
-        return (await self._request_with_failover(self._voters_leader_first, ask, TOTAL_TRANSFER_TIMEOUT_S)).leader_id
+        return (
+            await self._request_with_failover(self._voters_leader_first, send_request, TOTAL_TRANSFER_TIMEOUT_S)
+        ).leader_id
 
     async def _request_with_failover(
         self,
         voters: Callable[[], list[str]],
-        ask: Callable[[str, float], Awaitable[T]],
+        send_request: Callable[[str, float], Awaitable[T]],
         timeout_s: float,
-        passing: tuple[type[rp.ReplicaError], ...] = (rp.ReplicaError,),
+        retryable_errors: tuple[type[rp.ReplicaError], ...] = (rp.ReplicaError,),
         pauses: Iterable[float] = (),
     ) -> T:
         """Try the voters in order and return the first successful response.
 
-        After an error of a type in `passing`, try the next voter. After all voters have failed, wait for the next delay
-        in `pauses` and start again.
+        After an error of a type in `retryable_errors`, try the next voter. After all voters have failed, wait for the
+        next delay in `pauses` and start again.
         """
         deadline = self._clock() + timeout_s
         last_error: rp.ReplicaError = rp.NoLeader("no voter could be reached")
@@ -203,12 +207,12 @@ class VoterConnection:
                 if remaining_s <= 0:
                     break
                 try:
-                    return await ask(voter, remaining_s)
-                except passing as error:
+                    return await send_request(voter, remaining_s)
+                except retryable_errors as error:
                     last_error = error
         raise last_error
 
-    async def _post(
+    async def _post_to_voter(
         self,
         voter: str,
         path: str,
@@ -249,7 +253,7 @@ class VoterConnection:
             problem = read_problem(response_body)
             if path == HEARTBEAT and problem.code in tuple(Code):
                 raise Refused(Code(problem.code), problem.detail)
-            raise _replica_error(voter, response.status_code, problem)
+            raise _convert_to_replica_error(voter, response.status_code, problem)
         try:
             return decode(response_body)
         except UNDECODABLE as error:
@@ -286,7 +290,7 @@ def describe_voter_error(voter: str, status: int, problem: ProblemDocument) -> s
     return message
 
 
-def _replica_error(voter: str, status: int, problem: ProblemDocument) -> rp.ReplicaError:
+def _convert_to_replica_error(voter: str, status: int, problem: ProblemDocument) -> rp.ReplicaError:
     message = describe_voter_error(voter, status, problem)
     kind = ERROR_KINDS.get(problem.code)
     if status in (404, 405) or (kind is not None and kind.ask_another):

@@ -22,18 +22,18 @@ MAX_NAMED = 8
 def describe_live_gang(state: State, first_job: Job) -> str:
     """Describe where a gang runs, and which members it is waiting for."""
     members = gang_members.members(state.jobs, first_job)
-    text = f"as gang {first_job.job} on {_join(member.peer for member in members)}"
+    text = f"as gang {first_job.job} on {_format_name_list(member.peer for member in members)}"
     culprit = gang_members.responsible_job(state.jobs, first_job)
     if culprit.gang and culprit.gang.failure:
-        remaining = _join(_member_name(member) for member in members if member.actual in LIVE_JOB)
+        remaining = _format_name_list(_describe_gang_member(member) for member in members if member.actual in LIVE_JOB)
         cause = culprit.gang.failure.reason.partition("\n")[0]
         return (
-            f"{text}, which is stopping because of {_member_name(culprit)} ({cause}); "
+            f"{text}, which is stopping because of {_describe_gang_member(culprit)} ({cause}); "
             f"the attempt ends when {remaining} has stopped or lost its lease"
         )
     if late := [member for member in members if member.gang and not member.gang.ready]:
         build = describe_build(state, late[0])
-        return f"{text}, which waits at the start barrier for {_join(map(_member_name, late))}" + (
+        return f"{text}, which waits at the start barrier for {_format_name_list(map(_describe_gang_member, late))}" + (
             f" ({build})" if build else ""
         )
     return text
@@ -41,7 +41,7 @@ def describe_live_gang(state: State, first_job: Job) -> str:
 
 def describe_gang_allocation(allocation: Allocation) -> str:
     """Name the nodes of a gang's allocation."""
-    return _join(member.peer.peer for member in allocation.gang)
+    return _format_name_list(member.peer.peer for member in allocation.gang)
 
 
 def explain_unplaced_gang(
@@ -77,10 +77,10 @@ def explain_unplaced_gang(
     return f"{text} with {free_counts[pool]} free", busy[pool] or waits_for_turn
 
 
-def _member_name(member: Job) -> str:
+def _describe_gang_member(member: Job) -> str:
     return f"rank {member.rank} on {member.peer}"
 
 
-def _join(names: Iterable[str]) -> str:
+def _format_name_list(names: Iterable[str]) -> str:
     listed = list(names)
     return ", ".join(listed[:MAX_NAMED]) + (f" and {len(listed) - MAX_NAMED} more" if len(listed) > MAX_NAMED else "")

@@ -29,7 +29,7 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
     nodes.refresh(state, everywhere=True)
     reasons = SchedulingExplainer(state)
 
-    def look(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
+    def find_offer(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
             return reservation_offer(state, ReservationDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
         return nodes.for_work.look(
@@ -39,8 +39,8 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
     ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
-        current_offer = look(peer, jobs)
-        offer = current_offer or look(healthy_node_copy(peer), ())
+        current_offer = find_offer(peer, jobs)
+        offer = current_offer or find_offer(healthy_node_copy(peer), ())
         if offer is None:
             continue
         sort_key = rank_node(state, peer, jobs, offer)

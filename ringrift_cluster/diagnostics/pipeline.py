@@ -44,7 +44,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         if any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
             opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
             return f"the initial model exists and is checked against {opponent} before it is used"
-        return _retry_message(state, key, name) or "the leader will queue this stage shortly"
+        return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
     if name == "evaluation":
         return _explain_idle_evaluation(state, key)
     totals = totals_with_shared_games(state, key)
@@ -57,7 +57,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         if target_message := target_reached_reason(state, key):
             return target_message
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
-            if state_message := _explain_wait_for_state(state, key):
+            if state_message := _explain_wait_for_training_state(state, key):
                 return f"self-play is paused until the next training job, which is {state_message}"
             if failed := bad_games.latest_failed_training(state, key):
                 hint = bad_games.removal_advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
@@ -74,9 +74,11 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := unfinished_training(state, key):
         return f"completed for {chains.training_item(state, training).work}"
-    if state_message := _explain_wait_for_state(state, key):
+    if state_message := _explain_wait_for_training_state(state, key):
         return state_message
-    if any(step.name == name for step in config.after_training) and (retry := _retry_message(state, key, name)):
+    if any(step.name == name for step in config.after_training) and (
+        retry := _describe_pending_retry(state, key, name)
+    ):
         return retry
     if new_games < config.training.games_between:
         needed = config.training.games_between - new_games
@@ -85,10 +87,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "waiting for the first model"
     if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
-    return _retry_message(state, key, name) or "the leader will queue this stage shortly"
+    return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
 
 
-def _explain_wait_for_state(state: State, key: str) -> str:
+def _explain_wait_for_training_state(state: State, key: str) -> str:
     wait = find_reason_to_wait(state, key)
     return f"waiting because {wait.cause}; {wait.advice}" if wait is not None else ""
 
@@ -128,7 +130,7 @@ def gate_cap_warning(state: State, key: str, config: GameConfig) -> str:
     )
 
 
-def _retry_message(state: State, key: str, name: str) -> str:
+def _describe_pending_retry(state: State, key: str, name: str) -> str:
     """Describe the failure of a stage's last item if the item will be retried, or return an empty string."""
     totals = state.totals.get(key)
     stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{(totals.generations if totals else 0) + 1}"

@@ -80,7 +80,7 @@ class SchedulingExplainer:
         job = self._state.jobs[item.job]
         if job.gang:
             message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"
-            return Why(item.status, message + self._describe_silent_nodes(job))
+            return Why(item.status, message + self._describe_unreachable_nodes(job))
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
         if build := describe_build(self._state, job):
             message += f" ({build})"
@@ -91,16 +91,16 @@ class SchedulingExplainer:
                 f"; its process failed and was restarted {restarts.count} time{'s' * (restarts.count != 1)} on that"
                 f" node, last error ({restarts.error_class}): {restarts.error}"
             )
-        return Why(item.status, message + self._describe_silent_nodes(job))
+        return Why(item.status, message + self._describe_unreachable_nodes(job))
 
-    def _describe_silent_nodes(self, first_job: Job) -> str:
+    def _describe_unreachable_nodes(self, first_job: Job) -> str:
         """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
         state = self._state
         jobs = (job for job in gang_members.members(state.jobs, first_job) if job.actual in LIVE_JOB and not job.claim)
-        silent_jobs = [job for job in jobs if state.peers[job.peer].status is not PeerStatus.ALIVE]
-        if not silent_jobs:
+        unreachable_jobs = [job for job in jobs if state.peers[job.peer].status is not PeerStatus.ALIVE]
+        if not unreachable_jobs:
             return ""
-        job = max(silent_jobs, key=lambda job: lease_end_ms(job, state.peers))
+        job = max(unreachable_jobs, key=lambda job: lease_end_ms(job, state.peers))
         node = state.peers[job.peer]
         wait_s = max(lease_end_ms(job, state.peers) - state.now_ms + 999, 0) // 1000
         text = f"; {node.peer} is {node.status}, and unless it returns, the item is requeued within {wait_s} s"
@@ -112,7 +112,7 @@ class SchedulingExplainer:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
         if self._state.index.total_live_jobs or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
-        if self._cluster_obstacle() is None and not all(
+        if self._find_cluster_wide_obstacle() is None and not all(
             allocation.jobs for allocation in self._next_scheduling_pass.given.values()
         ):
             return None
@@ -128,7 +128,7 @@ class SchedulingExplainer:
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
         """
         state, spec = self._state, item.spec
-        if self._cluster_obstacle() or self._item_obstacle(item):
+        if self._find_cluster_wide_obstacle() or self._find_item_obstacle(item):
             return False
         allocation = self._next_scheduling_pass.given.get(item.work)
         if allocation is not None and not allocation.jobs:
@@ -144,7 +144,7 @@ class SchedulingExplainer:
         capable_nodes = [
             peer
             for peer in _sample_evenly(list(state.peers.values()))
-            if allocator.look(state, demand, peer, ()) and not self._suspension_obstacle(peer, item)
+            if allocator.look(state, demand, peer, ()) and not self._find_start_failure_obstacle(peer, item)
         ]
         urgent_jobs = {
             peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
@@ -163,7 +163,7 @@ class SchedulingExplainer:
         return urgency._replace(waits=min(urgency.waits, BlockedResult.TRAINING)) if is_selfplay else urgency
 
     def _explain_pending(self, item: Work) -> Why:
-        obstacle = self._cluster_obstacle() or self._item_obstacle(item)
+        obstacle = self._find_cluster_wide_obstacle() or self._find_item_obstacle(item)
         if obstacle is not None:
             return _build_explanation(item.status, obstacle.detail, [obstacle])
         allocation = self._next_scheduling_pass.given.get(item.work)
@@ -177,7 +177,7 @@ class SchedulingExplainer:
         text = f"the item has reserved {location} and is waiting for {allocation.jobs[0].job}{others} to finish"
         return _build_explanation(item.status, text, [Obstacle("room_kept", text)])
 
-    def _cluster_obstacle(self) -> Obstacle | None:
+    def _find_cluster_wide_obstacle(self) -> Obstacle | None:
         """Return the obstacle that blocks all scheduling, if there is one."""
         cluster = self._state.cluster
         if cluster.paused:
@@ -191,7 +191,7 @@ class SchedulingExplainer:
             return Obstacle("placement_off", text)
         return None
 
-    def _item_obstacle(self, item: Work) -> Obstacle | None:
+    def _find_item_obstacle(self, item: Work) -> Obstacle | None:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
         obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.live)
@@ -204,10 +204,10 @@ class SchedulingExplainer:
         return (
             obstacle
             or input_obstacle(item, partial(availability.is_artifact_unavailable, state))
-            or self._exclusivity_obstacle(item)
+            or self._find_exclusive_item_conflict(item)
         )
 
-    def _exclusivity_obstacle(self, item: Work) -> Obstacle | None:
+    def _find_exclusive_item_conflict(self, item: Work) -> Obstacle | None:
         if item.work in self._next_scheduling_pass.given or self._next_scheduling_pass.is_runnable(item):
             return None
         spec = item.spec
@@ -226,7 +226,7 @@ class SchedulingExplainer:
             return placement_obstacle(healthy_node_copy(peer), item.spec.work_type, needs, (), state.limits, lacked)
 
         if needs.nodes > 1:
-            member_obstacle = partial(self._member_obstacle, item=item)
+            member_obstacle = partial(self._find_gang_member_obstacle, item=item)
             text, obstacles = gangs.explain_unplaced_gang(state, needs, obstacle_if_idle, member_obstacle)
             return _build_explanation(item.status, text, obstacles)
         temporary: list[Obstacle] = []
@@ -234,7 +234,7 @@ class SchedulingExplainer:
         for peer in _sample_evenly(list(state.peers.values())):
             permanent_obstacle = obstacle_if_idle(peer)
             if permanent_obstacle is None:
-                temporary.append(self._obstacle_on_node(peer, item))
+                temporary.append(self._explain_not_placed_on_node(peer, item))
             else:
                 permanent.append(permanent_obstacle)
         absent = [Obstacle("host_absent", text) for text in _describe_unreached_hosts(state, needs)]
@@ -243,15 +243,17 @@ class SchedulingExplainer:
         text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
         return _build_explanation(item.status, text, permanent)
 
-    def _member_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
+    def _find_gang_member_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
         """Explain why a node cannot run one member of a gang in the next scheduling pass, or return None if it can."""
         state, spec = self._state, item.spec
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
         allocator = node_cache_for(state).for_work
         is_free = peer.peer in allocator.peers and allocator.look(state, demand, peer, allocator.jobs(peer.peer))
-        return self._suspension_obstacle(peer, item) if is_free else self._obstacle_on_node(peer, item)
+        return (
+            self._find_start_failure_obstacle(peer, item) if is_free else self._explain_not_placed_on_node(peer, item)
+        )
 
-    def _suspension_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
+    def _find_start_failure_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
         """Return an obstacle if the scheduler keeps an item off a node because jobs fail to start there."""
         state = self._state
         failures = node_cache_for(state).for_work.avoided_nodes(state, item).suspended.get(peer.peer)
@@ -269,15 +271,15 @@ class SchedulingExplainer:
             "sharing", text
         )
         if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
-            return _with_remedy(obstacle, "a job on that node must finish first")
+            return _append_remedy(obstacle, "a job on that node must finish first")
         if obstacle.code == "gpu" and peer.gpu_drains:
             command = f"ringrift-node gpus undrain {name} {peer.gpu_drains[0].gpu}"
-            return _with_remedy(obstacle, f"run `{command}` to use the GPU again")
+            return _append_remedy(obstacle, f"run `{command}` to use the GPU again")
         if obstacle.code == "gpu" and any(gpu.foreign_bytes for gpu in peer.facts.gpus):
-            return _with_remedy(obstacle, "processes outside the cluster are using the node's GPUs")
-        return _with_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
+            return _append_remedy(obstacle, "processes outside the cluster are using the node's GPUs")
+        return _append_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
 
-    def _obstacle_on_node(self, peer: Peer, item: Work) -> Obstacle:
+    def _explain_not_placed_on_node(self, peer: Peer, item: Work) -> Obstacle:
         """Explain why the next scheduling pass does not assign an item to a node."""
         state, spec, name = self._state, item.spec, peer.peer
         needs = state.resource_needs(spec)
@@ -285,7 +287,7 @@ class SchedulingExplainer:
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
         if allocator.look(state, demand, peer, self._live_node_jobs(name)) is None:
             return self.explain_capacity(peer, spec.work_type, needs, demand.lacked)
-        if suspension := self._suspension_obstacle(peer, item):
+        if suspension := self._find_start_failure_obstacle(peer, item):
             return suspension
         assignment = self._next_assignments.get(name)
         if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
@@ -316,14 +318,14 @@ class SchedulingExplainer:
         state, name = self._state, peer.peer
         obstacle = peer_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
         if obstacle is not None:
-            obstacle = _with_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
+            obstacle = _append_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
         elif not peer.facts.cpu_slots and not peer.facts.gpus:
             text = (
                 f"{name} offers no GPUs and no CPU slots; to add CPU slots, start it with `--cpu-slots N` or set"
                 " `cpu_slots = N` in its configuration file"
             )
             obstacle = Obstacle("no_offer", text)
-        obstacle = obstacle or self._cluster_obstacle()
+        obstacle = obstacle or self._find_cluster_wide_obstacle()
         if obstacle is not None:
             return _build_explanation(peer.status, obstacle.detail, [obstacle])
         assignments = self._next_scheduling_pass.given.items()
@@ -341,7 +343,7 @@ class SchedulingExplainer:
                 "which starts when the running jobs finish"
             )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
-        waiting = list(self._waiting_queue_heads())
+        waiting = list(self._pick_pending_item_per_queue())
         test_limits = list(limited_tests(state))
         if not waiting:
             text = f"{activity}, and no items are pending"
@@ -353,25 +355,25 @@ class SchedulingExplainer:
             return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
         obstacles = test_limits
         for item in waiting:
-            obstacle = self._item_obstacle(item)
+            obstacle = self._find_item_obstacle(item)
             if obstacle is None and state.resource_needs(item.spec).nodes > 1:
                 obstacle = Obstacle("gang", self._explain_pending(item).sentence)
-            obstacle = obstacle or self._obstacle_on_node(peer, item)
+            obstacle = obstacle or self._explain_not_placed_on_node(peer, item)
             obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
         return _build_explanation(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
 
-    def _waiting_queue_heads(self) -> Iterator[Work]:
+    def _pick_pending_item_per_queue(self) -> Iterator[Work]:
         """Yield one item from each queue: the first that is waiting only for a node, or otherwise the queue's head."""
         work = self._state.work
         for _, _, group in _sample_evenly([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
             items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
-            yield next((item for item in items if self._item_obstacle(item) is None), items[0])
+            yield next((item for item in items if self._find_item_obstacle(item) is None), items[0])
 
     def _live_node_jobs(self, node: str) -> list[Job]:
         return [self._state.jobs[job] for job in self._state.index.live_jobs_of(node)]
 
 
-def _with_remedy(obstacle: Obstacle, remedy: str) -> Obstacle:
+def _append_remedy(obstacle: Obstacle, remedy: str) -> Obstacle:
     return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy}") if remedy else obstacle
 
 

@@ -35,7 +35,7 @@ class Alert:
     sentence: str
     since_s: float
     last_seen_s: float
-    told: bool = False
+    is_notified: bool = False
 
 
 def alert_name(alarm: Alarm) -> str:
@@ -72,10 +72,10 @@ class AlertNotifier:
 
     async def poll(self, http: httpx.AsyncClient) -> None:
         now_s = self._monotonic_s()
-        self._update_tracked_alerts(await self._active_alerts(), now_s)
+        self._update_tracked_alerts(await self._collect_active_alerts(), now_s)
         if now_s < self._next_attempt_s:
             return
-        for name, status in list(self._due_notifications(now_s)):
+        for name, status in list(self._find_due_notifications(now_s)):
             if not await self._send_notification(http, name, status):
                 self._next_attempt_s = now_s + next(self._retry_delays)
                 return
@@ -83,9 +83,9 @@ class AlertNotifier:
             if status == "resolved":
                 del self._tracked[name]
             else:
-                self._tracked[name].told = True
+                self._tracked[name].is_notified = True
 
-    async def _active_alerts(self) -> dict[str, str]:
+    async def _collect_active_alerts(self) -> dict[str, str]:
         """Return the messages of the active alerts that this node is responsible for sending, keyed by alert name."""
         status = self._replica.status()
         if status.leader_id is None:
@@ -107,14 +107,14 @@ class AlertNotifier:
             alert = self._tracked.setdefault(name, Alert(message, now_s, now_s))
             alert.sentence, alert.last_seen_s = message, now_s
         for name, alert in list(self._tracked.items()):
-            if not alert.told and alert.last_seen_s < now_s:
+            if not alert.is_notified and alert.last_seen_s < now_s:
                 del self._tracked[name]
 
-    def _due_notifications(self, now_s: float) -> Iterator[tuple[str, str]]:
+    def _find_due_notifications(self, now_s: float) -> Iterator[tuple[str, str]]:
         for name, alert in self._tracked.items():
-            if not alert.told and now_s - alert.since_s >= DEBOUNCE_S:
+            if not alert.is_notified and now_s - alert.since_s >= DEBOUNCE_S:
                 yield name, "firing"
-            elif alert.told and now_s - alert.last_seen_s >= DEBOUNCE_S:
+            elif alert.is_notified and now_s - alert.last_seen_s >= DEBOUNCE_S:
                 yield name, "resolved"
 
     async def _send_notification(self, http: httpx.AsyncClient, name: str, status: str) -> bool:

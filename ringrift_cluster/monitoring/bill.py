@@ -33,10 +33,12 @@ def job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
     # `Cost.machine_ms` counts the run time of a job without a GPU once, however many slots the job uses.
     units = int(bool(job.gpus)) if has_gpus else max(job.needs.cpu_slots, 1)
     unmetered = costs.job_cost(state, job, since_ms, first.since_ms) if job.granted_at_ms < first.since_ms else Cost()
-    return JobCharge(job.config, job.peer, cost, _scale_time(cost, units), _scale_time(unmetered, units))
+    return JobCharge(
+        job.config, job.peer, cost, _scale_machine_time(cost, units), _scale_machine_time(unmetered, units)
+    )
 
 
-def _scale_time(cost: Cost, units: int) -> Cost:
+def _scale_machine_time(cost: Cost, units: int) -> Cost:
     return cost if units == 1 else Cost(cost.machine_ms * units, cost.cent_ms, cost.unpriced_ms * units)
 
 

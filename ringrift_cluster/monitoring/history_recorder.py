@@ -62,7 +62,7 @@ class HistoryRecorder:
             await asyncio.to_thread(self._store.add, minute, values)
             if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
                 self._last_trend_check_min = minute
-                self.alarms = await asyncio.to_thread(self._trend_alerts, minute)
+                self.alarms = await asyncio.to_thread(self._compute_trend_alerts, minute)
         except (ReplicaError, DiskError) as error:
             log.warning("event=history_not_written reason=%s", error)
 
@@ -93,7 +93,7 @@ class HistoryRecorder:
         counters = {counter_series_name(name): value for name, value in current_totals.items()}
         return {**metrics, **counters, **champion_rating_metrics(champions), **local_metrics}
 
-    def _trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
+    def _compute_trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
         day = self._store.read(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
         return trends.trend_alerts(recent, day)

@@ -51,7 +51,7 @@ class HistoryStore:
         self._pruned_min = 0
 
     def add(self, minute: int, values: Mapping[str, float]) -> None:
-        """Write the metric values for one minute. Raises DiskTrouble."""
+        """Write the metric values for one minute. Raises DiskError."""
         with self._open_transaction() as db:
             due_values = {
                 name: value for name, value in values.items() if self._should_write_sample(name, value, minute)
@@ -74,7 +74,7 @@ class HistoryStore:
     ) -> dict[str, Values]:
         """Return the mean of each series for each step from `begin_min` to `end_min`, with None for missing data.
 
-        A series name may be a glob pattern such as `elo/*`. Raises DiskTrouble, or OverflowError if the number of
+        A series name may be a glob pattern such as `elo/*`. Raises DiskError, or OverflowError if the number of
         values would exceed the given limit.
         """
         patterns = tuple(names_or_patterns)
@@ -95,14 +95,14 @@ class HistoryStore:
             return series
 
     def counts(self, counters: Iterable[str], minute: int) -> dict[str, int]:
-        """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskTrouble."""
+        """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskError."""
         with self._open_transaction() as db:
             values = {name: _counter_value_at(db, self._ids[name], minute) for name in counters if name in self._ids}
         return {name: round(count) for name, count in values.items() if count is not None}
 
     @contextmanager
     def _open_transaction(self) -> Iterator[sqlite3.Connection]:
-        """Open the database for one operation and commit the changes on exit. Raises DiskTrouble."""
+        """Open the database for one operation and commit the changes on exit. Raises DiskError."""
         with self._lock:
             try:
                 try:
@@ -141,10 +141,10 @@ class HistoryStore:
     def _prune_old_samples(self, db: sqlite3.Connection, minute: int) -> None:
         """Delete samples older than the retention period, and more if the database exceeds its size limit."""
         retention_min = RETENTION_MIN
-        self._delete_before(db, minute - retention_min)
+        self._delete_samples_before(db, minute - retention_min)
         while retention_min > PRUNE_INTERVAL_MIN and self._used_bytes(db) > self._max_bytes:
             retention_min //= 2
-            self._delete_before(db, minute - retention_min)
+            self._delete_samples_before(db, minute - retention_min)
         for name, series in list(self._ids.items()):
             if db.execute("SELECT 1 FROM points WHERE series = ? LIMIT 1", (series,)).fetchone() is None:
                 db.execute("DELETE FROM series WHERE id = ?", (series,))
@@ -152,7 +152,7 @@ class HistoryStore:
                 self._written.pop(name, None)
         self._pruned_min = minute
 
-    def _delete_before(self, db: sqlite3.Connection, minute: int) -> None:
+    def _delete_samples_before(self, db: sqlite3.Connection, minute: int) -> None:
         db.executemany(
             "DELETE FROM points WHERE series = ? AND minute < ?",
             [(series_id, minute) for series_id in self._ids.values()],

@@ -22,11 +22,11 @@ STARVED_FACTOR = 10
 def late_work_alerts(state: State) -> tuple[Alarm, ...]:
     """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
     reasons = SchedulingExplainer(state)
-    alarms = (*_stalled_alarms(state, reasons), *_starvation_alarms(state, reasons))
-    return () if state.cluster.paused else (*alarms, *_missing_program_alarms(state))
+    alarms = (*_find_stalled_work_alarms(state, reasons), *_find_starved_config_alarms(state, reasons))
+    return () if state.cluster.paused else (*alarms, *_find_missing_program_alarms(state))
 
 
-def _missing_program_alarms(state: State) -> Iterator[Alarm]:
+def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
     """Yield an alert for job templates whose source tree, program or project version is not on any node."""
     unrunnable = []
     for name in state.templates() if state.index.lacking else ():
@@ -45,7 +45,7 @@ def _missing_program_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("no_program", len(unrunnable), text, f": {reason}")
 
 
-def _stalled_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
+def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
     active_by_type = state.index.live_by_type()
     counts: Counter[str] = Counter()
@@ -61,12 +61,12 @@ def _stalled_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
                 oldest_by_type[work_type] = item
     overdue = sorted(oldest_by_type.values(), key=lambda item: (item.ready_at_ms, item.seq))
     return [
-        _stalled_alarm(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
+        _build_stalled_work_alarm(state, item, counts[item.spec.work_type], reasons if n < MAX_EXPLAINED else None)
         for n, item in enumerate(overdue)
     ]
 
 
-def _starvation_alarms(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
+def _find_starved_config_alarms(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.live_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
@@ -110,7 +110,7 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     return overdue_ms >= 0 and (overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_behind_urgent_work(item))
 
 
-def _stalled_alarm(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
+def _build_stalled_work_alarm(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"

@@ -44,7 +44,7 @@ class NodeTableCache:
 def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
     """Return a row for every node, ordered by name, and their summary."""
     peers = sorted(state.peers.values(), key=lambda peer: natural_sort_key(peer.peer))
-    has_gpus = any(peer.facts.gpus and not _has_left(peer) for peer in peers)
+    has_gpus = any(peer.facts.gpus and not _has_left_cluster(peer) for peer in peers)
     rows = []
     total = allocated = running = unreachable = 0
     for peer in peers:
@@ -67,7 +67,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
             allocated,
             allocated - running,
             unreachable,
-            _mean_utilization(alive),
+            _mean_gpu_utilization(alive),
         ),
         currency=state.billing.currency,
         by_state=dict(Counter(row.state for row in rows)),
@@ -89,7 +89,7 @@ def _active_jobs(state: State, peer: Peer) -> list[Job]:
 def build_node_row(state: State, peer: Peer) -> NodeRow:
     facts, jobs = peer.facts, _active_jobs(state, peer)
     capacity, allocated = len(facts.gpus) or facts.cpu_slots, _allocated_capacity(peer, jobs)
-    node_state, reason = _classify(peer, capacity, allocated)
+    node_state, reason = _classify_node_state(peer, capacity, allocated)
     drained = {drain.gpu for drain in peer.gpu_drains}
     return NodeRow(
         node_id=peer.peer,
@@ -100,7 +100,7 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         capacity=capacity,
         allocated=allocated,
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
-        utilization=None if node_state in ("unreachable", "left") else _mean_utilization([peer]),
+        utilization=None if node_state in ("unreachable", "left") else _mean_gpu_utilization([peer]),
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
         price=cents_per_hour(state, peer.peer),
         release=facts.release,
@@ -118,13 +118,13 @@ def _allocated_capacity(peer: Peer, jobs: Sequence[Job]) -> int:
     return min(sum(job.needs.cpu_slots for job in jobs), peer.facts.cpu_slots)
 
 
-def _has_left(peer: Peer) -> bool:
+def _has_left_cluster(peer: Peer) -> bool:
     return peer.may_be_absent and peer.status is PeerStatus.DEAD
 
 
-def _classify(peer: Peer, capacity: int, allocated: int) -> tuple[NodeState, str]:
+def _classify_node_state(peer: Peer, capacity: int, allocated: int) -> tuple[NodeState, str]:
     """Return a node's state and, if it cannot be given jobs, the reason."""
-    if _has_left(peer):
+    if _has_left_cluster(peer):
         return "left", f"left the cluster: {peer.left or 'the ephemeral node stopped sending heartbeats'}"
     if peer.status is not PeerStatus.ALIVE:
         return "unreachable", f"{peer.status}: no recent heartbeat"
@@ -139,7 +139,7 @@ def _classify(peer: Peer, capacity: int, allocated: int) -> tuple[NodeState, str
     return "busy" if allocated >= capacity else "partly_idle" if allocated else "idle", ""
 
 
-def _mean_utilization(peers: Sequence[Peer]) -> int | None:
+def _mean_gpu_utilization(peers: Sequence[Peer]) -> int | None:
     percentages = [gpu.busy_percent for peer in peers for gpu in peer.facts.gpus]
     return round(sum(percentages) / len(percentages)) if percentages else None
 

@@ -43,10 +43,14 @@ def hours_until_zero(values: Sequence[float | None]) -> float | None:
 
 def trend_alerts(recent: Series, day: Series) -> tuple[Alarm, ...]:
     """Return the alerts for predicted problems, most urgent first."""
-    return (*_exhaustion_alarms(recent), *_queue_growth_alarms(recent.get("pending", ())), *_rating_decline_alarms(day))
+    return (
+        *_forecast_disk_and_memory_alarms(recent),
+        *_find_queue_growth_alarms(recent.get("pending", ())),
+        *_find_rating_decline_alarms(day),
+    )
 
 
-def _exhaustion_alarms(recent: Series) -> Iterator[Alarm]:
+def _forecast_disk_and_memory_alarms(recent: Series) -> Iterator[Alarm]:
     for metric, kind, advice in (
         ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
         ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
@@ -70,7 +74,7 @@ def _exhaustion_alarms(recent: Series) -> Iterator[Alarm]:
             yield Alarm.of(kind, len(forecasts), text, f"; {advice}{other_nodes_note}")
 
 
-def _queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm]:
+def _find_queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm]:
     """Yield an alert if the work queue grew in every 30-minute interval of the window."""
     samples = [value for value in pending if value is not None]
     if len(samples) < WINDOW_MIN // STEP_MIN:
@@ -84,7 +88,7 @@ def _queue_growth_alarms(pending: Sequence[float | None]) -> Iterator[Alarm]:
         yield Alarm.of("queue_growing", round(last), text, "; add machines or submit less work")
 
 
-def _rating_decline_alarms(day: Series) -> Iterator[Alarm]:
+def _find_rating_decline_alarms(day: Series) -> Iterator[Alarm]:
     """Yield an alert for champions whose rating is significantly below the peak of the last 24 hours."""
     declines = []
     for name, values in day.items():

@@ -79,13 +79,13 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
             attempts += 1
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(shutdown.wait(), RETRY_INTERVAL_S)
-            if await asyncio.to_thread(_has_address, config.bind, all_addresses):
+            if await asyncio.to_thread(_is_address_available, config.bind, all_addresses):
                 break
     parent.cancel()
     return not shutdown.begun()
 
 
-def _has_address(bind: str, all_addresses: bool) -> bool:
+def _is_address_available(bind: str, all_addresses: bool) -> bool:
     family = socket.AF_UNSPEC if all_addresses else socket.AF_INET6 if ":" in bind else socket.AF_INET
     try:
         addresses = socket.getaddrinfo(bind, 0, family, socket.SOCK_STREAM)

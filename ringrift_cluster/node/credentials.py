@@ -71,8 +71,8 @@ class NodeAuth(httpx.Auth):
         self._allows_named_token = may_borrow
         self._requires_tls = requires_tls
         self._node_id = node_id
-        self._root = root
-        self._own = own
+        self._configured_token = root
+        self._own_token = own
         self._pending_secret = generate_secret()
         self._voters = self._url_origins(voters)
         #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
@@ -81,31 +81,31 @@ class NodeAuth(httpx.Auth):
     @property
     def joined(self) -> bool:
         """Whether the node has only the token that it obtained with a join token, and no configured token."""
-        return self._root is None and self._own is not None
+        return self._configured_token is None and self._own_token is not None
 
     def take(self, own: str) -> None:
         """Use `own` as the node's token for all later requests."""
-        self._own = own
+        self._own_token = own
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
-        if self._requires_tls and (self._own or self._root):
+        if self._requires_tls and (self._own_token or self._configured_token):
             # The target node may still be listed with an http URL. Switching to https is safe: the node would reject a
             # request without a token anyway, and it accepts both schemes during a migration to TLS.
             request.url = request.url.copy_with(scheme="https")
         if self._requires_tls and request.url.scheme != "https":
             request.headers.pop("authorization", None)
         elif "authorization" not in request.headers:
-            trusted = _origin(request.url) in self._voters
-            if trusted and (token := self._own or self._root):
+            trusted = _url_origin(request.url) in self._voters
+            if trusted and (token := self._own_token or self._configured_token):
                 request.headers["authorization"] = f"Bearer {token}"
-            elif self._own:
+            elif self._own_token:
                 request.headers["authorization"] = node_authorization_header(
-                    self._node_id, hash_secret(self._own), request.url.path
+                    self._node_id, hash_secret(self._own_token), request.url.path
                 )
         yield request
 
     def _url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
-        return frozenset(_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
+        return frozenset(_url_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
     async def keep(self, replica: Replica) -> None:
         """Keep this node's token valid and its list of voters up to date, until cancelled."""
@@ -122,19 +122,19 @@ class NodeAuth(httpx.Auth):
         if state is None or not replica.status().ready:
             return False
         self._voters |= self._url_origins(voter_urls_from_state(state).values())
-        if self._root is None:
+        if self._configured_token is None:
             return True
-        named_token = state.index.tokens.get(hash_secret(self._root))
+        named_token = state.index.tokens.get(hash_secret(self._configured_token))
         self.owner = named_token.name if named_token is not None else ""
         if self.owner and not self._allows_named_token(self.owner):
             return False
         node_token = state.tokens.get(node_token_name(self._node_id))
         if node_token is not None and node_token.sha256 == hash_secret(self._pending_secret):
             if not node_token.ended:
-                self._own = self._pending_secret
+                self._own_token = self._pending_secret
                 return True
             # The token was revoked or has expired. The configured token authorizes this node to create a new one.
-            self._own, self._pending_secret = None, generate_secret()
+            self._own_token, self._pending_secret = None, generate_secret()
         commands: list[CreateToken | RevokeToken] = []
         if node_token is not None and not node_token.ended:
             commands.append(RevokeToken(node_token.name, "its node was started anew"))
@@ -151,7 +151,7 @@ class NodeAuth(httpx.Auth):
         return False
 
 
-def _origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
+def _url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
     """Return the URL's scheme, host and port. If `tls` is true, the scheme is always https."""
     return "https" if tls else url.scheme, url.host, url.port or (443 if url.scheme == "https" else 80)
 
@@ -182,7 +182,7 @@ async def join_cluster(
     stored_token = read_own_token(data_dir)
     pending_path = data_dir / f"{FILE}.draft"
     # Write the secret to disk before sending its hash, so that a retry after a crash sends the same request.
-    secret = _read_or_create(pending_path)
+    secret = _read_or_create_secret(pending_path)
     body = msgspec.json.encode(Joining(node_id, hash_secret(secret)))
     headers = httpx.Headers({"authorization": f"Bearer {token}", "content-type": "application/json"}, encoding="utf-8")
     pauses = Backoff(JOIN_PAUSE_S, MAX_JOIN_PAUSE_S).retry_delays(random.Random())
@@ -241,7 +241,7 @@ async def _is_valid_token(http: httpx.AsyncClient, url: str, secret: str) -> boo
     return response.status_code == httpx.codes.OK
 
 
-def _read_or_create(path: Path) -> str:
+def _read_or_create_secret(path: Path) -> str:
     """Return the secret in the file, or generate one and write it with mode 600. Raises OSError."""
     try:
         if existing := path.read_text(encoding="ascii").strip():

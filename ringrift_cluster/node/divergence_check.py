@@ -36,7 +36,7 @@ class DivergenceCheck:
         http: httpx.AsyncClient,
         diverged: Callable[[str], None],
     ) -> None:
-        self._own = local_feed
+        self._local_source = local_feed
         self._other_voters = other_voters
         self._http = http
         self._diverged = diverged
@@ -48,8 +48,8 @@ class DivergenceCheck:
 
     async def compare_digests(self) -> None:
         """Compare digests once. Voters that do not respond, or have not reached the entry yet, are ignored."""
-        status = self._own.status()
-        newest = self._own.feed_since(max(status.applied - LOOKBACK_ENTRIES, 0))
+        status = self._local_source.status()
+        newest = self._local_source.feed_since(max(status.applied - LOOKBACK_ENTRIES, 0))
         other_voters = self._other_voters()
         if not newest or not other_voters:
             return

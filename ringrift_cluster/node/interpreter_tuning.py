@@ -40,7 +40,7 @@ def prepare_decoders() -> list[type[msgspec.Struct]]:
     same type during that initialization.
     """
     prepared = []
-    for struct_type in _subclasses(msgspec.Struct):
+    for struct_type in _walk_subclasses(msgspec.Struct):
         try:
             msgspec.json.Decoder(struct_type)
         except TypeError:  # A generic base class, or a type that is never decoded.
@@ -49,10 +49,10 @@ def prepare_decoders() -> list[type[msgspec.Struct]]:
     return prepared
 
 
-def _subclasses(base: type[msgspec.Struct]) -> Iterator[type[msgspec.Struct]]:
+def _walk_subclasses(base: type[msgspec.Struct]) -> Iterator[type[msgspec.Struct]]:
     for subclass in base.__subclasses__():
         yield subclass
-        yield from _subclasses(subclass)
+        yield from _walk_subclasses(subclass)
 
 
 def exclude_objects_from_gc() -> None:

@@ -66,7 +66,7 @@ class LocalAgent:
         self._last_error = ""
         self.agent: Agent | None = None
         self._games: GameViewCache | None = None
-        self._played: PlayEnginePool | None = None
+        self._play_engines: PlayEnginePool | None = None
 
     async def run(self) -> None:
         """Run an agent until `stop` is called. Each call starts a new agent, which reattaches to the existing jobs.
@@ -85,14 +85,14 @@ class LocalAgent:
             await asyncio.sleep(CLUSTER_POLL_S)
 
     async def _run_agent(self, agent: Agent) -> None:
-        self.agent, self._games, self._played = agent, GameViewCache(agent.context), PlayEnginePool(agent.context)
+        self.agent, self._games, self._play_engines = agent, GameViewCache(agent.context), PlayEnginePool(agent.context)
         try:
             await agent.run()
         finally:
             self.has_joined = self.has_joined or agent.status().joined
             self._games.close()
-            self._played.close()
-            self.agent = self._games = self._played = None
+            self._play_engines.close()
+            self.agent = self._games = self._play_engines = None
 
     async def is_taken_away(self) -> bool:
         """Return whether the provider is reclaiming this machine, which would kill its jobs."""
@@ -164,16 +164,19 @@ class LocalAgent:
             storage.expect_listing(digest)
 
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
-        """Return the positions of game `number` in an artifact. Raises NotShown, or TimeoutError after `within_s`."""
+        """Return the positions of game `number` in an artifact.
+
+        Raises GameDisplayError, or TimeoutError after `within_s`.
+        """
         if self._games is None:
             raise GameDisplayError("the agent on this node has not started yet; retry in a moment")
         return await self._games.positions(digest, number, within_s)
 
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
-        """Return a model's reply in a game against a human player. See `PlayedGames.play`."""
-        if self._played is None:
+        """Return a model's reply in a game against a human player. See `PlayEnginePool.play`."""
+        if self._play_engines is None:
             raise NoTurn("the agent on this node has not started yet; retry in a moment")
-        return await self._played.play(model, moves, player, within_s)
+        return await self._play_engines.play(model, moves, player, within_s)
 
     def _storage_service(self) -> StorageService | None:
         storage = self.agent.storage if self.agent is not None else None
@@ -239,7 +242,7 @@ def make_agents(
 ) -> NodeAgents:
     """Create a node's agents. `record` submits a heartbeat and returns once it has been applied."""
     votes = replica.status().votes
-    options = _agent_options(config, votes=votes)
+    options = _build_agent_options(config, votes=votes)
     blobs = BlobStore(config.data_dir / "artifacts", quota_bytes=config.store_bytes)
     bucket = config.bucket
 
@@ -274,7 +277,7 @@ def make_agents(
     return NodeAgents(local, gateway, blobs, options.disk_floor)
 
 
-def _agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
+def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     # By default, a voter with enough cores reserves one for Raft.
     default_reserved = int(votes and cgroups.usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(

@@ -1,4 +1,6 @@
-"""`Node` combines a replica with the components that use it, listed in `_voter_components` and `_follower_components`.
+"""`Node` combines a replica with the components that use it.
+
+`_create_voter_components` and `_create_follower_components` list the components of each role.
 
 The replica starts first, followed by the components. At shutdown, the node transfers leadership, detaches from its jobs
 (or stops them), closes streams and the HTTP server, and finally stops the replica.
@@ -139,7 +141,7 @@ class Node:
         lifetime = asyncio.create_task(watch_lifetime(self.config, self.shutdown, self._job_activity))
         try:
             with handle_sighup(self._reload_certificates):
-                return await self._run()
+                return await self._set_up_and_serve()
         finally:
             lifetime.cancel()
             self.shutdown.cancel_deadline()
@@ -155,7 +157,7 @@ class Node:
         self._tls.refresh()
         log.info("event=hangup detail=%s", self._tls.warning_message or "the certificates were reloaded")
 
-    async def _run(self) -> int:
+    async def _set_up_and_serve(self) -> int:
         config = self.config
         for warning in config.warnings:
             log.warning("event=setting_warning detail=%s", warning)
@@ -189,7 +191,7 @@ class Node:
         ) as http:
             if await self._join_cluster(http):
                 async with self._open_replica(http) as replica:
-                    await self._serve(replica, http)
+                    await self._run_components(replica, http)
         log.info("event=node_left reason=%s exit=%d", self.shutdown.order.reason or "-", self.shutdown.exit_code)
         if self.shutdown.is_stuck:
             os._exit(self.shutdown.stuck_exit_code)
@@ -246,10 +248,10 @@ class Node:
         if replica is None:
             replica = RaftReplica.start(voter_config(self.config, self._tls, joins=False))
 
-        def halted(message: str) -> None:
+        def on_halt(message: str) -> None:
             loop.call_soon_threadsafe(self._handle_voter_halt, replica, message)
 
-        replica.when_halted(halted)
+        replica.when_halted(on_halt)
         actual_voters, configured_voters = replica.status().voters, {m.id for m in self.config.voters}
         if actual_voters and set(actual_voters) != configured_voters:
             log.warning(
@@ -293,13 +295,13 @@ class Node:
             http,
         )
 
-    async def _serve(self, replica: RaftReplica | FollowerReplica, http: httpx.AsyncClient) -> None:
+    async def _run_components(self, replica: RaftReplica | FollowerReplica, http: httpx.AsyncClient) -> None:
         """Run all components that use the replica until the node shuts down."""
         config = self.config
         if isinstance(replica, RaftReplica):
-            self._parts = list(self._voter_components(replica, http))
+            self._parts = list(self._create_voter_components(replica, http))
         else:
-            self._parts = list(self._follower_components(replica, http))
+            self._parts = list(self._create_follower_components(replica, http))
         log.info(
             "event=node_started role=%s url=%s data_dir=%s voters=%s pid=%d",
             self.role,
@@ -316,7 +318,7 @@ class Node:
             for part in reversed(self._parts):
                 await part.stop(order)
 
-    def _voter_components(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
+    def _create_voter_components(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a voter. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         heartbeats = HeartbeatCollector(replica)
@@ -325,14 +327,14 @@ class Node:
         controllers = ControllerManager(replica, http=http)
         divergence = DivergenceCheck(replica, partial(voter_urls, replica, config.voters), http, shutdown.halt)
 
-        yield from self._common_components(replica, services)
+        yield from self._create_common_components(replica, services)
         yield StallMonitor(services, lambda: replica.counters.turns)
         yield VoterTunnel(services)
         yield NodeComponent(numbers=replica.counters.metrics)
         yield SupervisedTask("heartbeats", heartbeats.run)
         yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
-        yield AutoscalerComponent(services, Autoscaler(replica, self._cluster_access(replica)))
+        yield AutoscalerComponent(services, Autoscaler(replica, self._build_cluster_access(replica)))
         yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")
         if config.alert_url is not None:
             yield SupervisedTask(
@@ -342,14 +344,14 @@ class Node:
         yield LeadershipComponent(replica, shutdown, config.stop_grace_s / 2)
         yield SshAgentsComponent(agents.gateway)
 
-    def _follower_components(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
+    def _create_follower_components(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a follower or learner. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         agents = self._agents = make_agents(config, replica, replica.record, http)
         services = self._build_api_services(replica, replica, agents, http)
         checks = partial(watch_follower, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id)
 
-        yield from self._common_components(replica, services)
+        yield from self._create_common_components(replica, services)
         yield StallMonitor(services, None)
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
         yield NodeComponent(numbers=replica.metrics)
@@ -361,7 +363,9 @@ class Node:
         yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
         yield SshAgentsComponent(agents.gateway)
 
-    def _common_components(self, replica: RaftReplica | FollowerReplica, services: Services) -> Iterator[NodeComponent]:
+    def _create_common_components(
+        self, replica: RaftReplica | FollowerReplica, services: Services
+    ) -> Iterator[NodeComponent]:
         """Yield the components that every node starts first."""
         config = self.config
         yield HttpServer(services, replica, self._listener, self._tls, clear_too=config.tls_transition)
@@ -418,7 +422,7 @@ class Node:
         services.files.gate.limiter.bytes_per_s = config.transfer_bytes_per_s
         return services
 
-    def _cluster_access(self, replica: RaftReplica) -> ClusterAccess:
+    def _build_cluster_access(self, replica: RaftReplica) -> ClusterAccess:
         """Return the cluster connection details that the autoscaler passes to new machines."""
         config = self.config
         ca_path = config.tls.ca if config.tls is not None else None

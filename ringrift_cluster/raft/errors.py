@@ -39,7 +39,7 @@ class JournalNeverWritten(RaftError):  # noqa: N818
 
 
 class DiskFailed(RaftError):  # noqa: N818
-    """A disk operation failed. The cause is a `DiskTrouble`, which does not imply that the stored data is corrupt.
+    """A disk operation failed. The cause is a `DiskError`, which does not imply that the stored data is corrupt.
 
     A failed write or fsync is never retried on the open file, because the state of the file on disk is unknown.
     """

@@ -45,7 +45,7 @@ MAX_QUEUED_CALLS = 20_000
 
 Call = Callable[[], object]
 #: A future on a caller's event loop, and the result to set on it.
-Answer = tuple[asyncio.Future[Any], object]
+PendingResult = tuple[asyncio.Future[Any], object]
 
 
 class ConsensusThread:
@@ -70,7 +70,7 @@ class ConsensusThread:
         self.started = threading.Event()
         self.ended = threading.Event()
         self.start_failure: BaseException | None = None
-        self._answers: defaultdict[asyncio.AbstractEventLoop, list[Answer]] = defaultdict(list)
+        self._pending_results: defaultdict[asyncio.AbstractEventLoop, list[PendingResult]] = defaultdict(list)
         self._durable_waiters: list[asyncio.Future[None]] = []
 
     # Methods that any thread may call
@@ -100,7 +100,7 @@ class ConsensusThread:
     def run(self) -> None:
         """Run the event loop until the voter stops. This is the thread's entry point."""
         try:
-            asyncio.run(self._main())
+            asyncio.run(self._run_voter_lifecycle())
         except OSError as error:
             if self.started.is_set():
                 raise
@@ -121,12 +121,12 @@ class ConsensusThread:
 
     def answer(self, future: asyncio.Future[Any], value: object) -> None:
         """Set the result of a future on a caller's event loop at the end of this turn."""
-        self._answers[future.get_loop()].append((future, value))
+        self._pending_results[future.get_loop()].append((future, value))
 
-    async def _main(self) -> None:
+    async def _run_voter_lifecycle(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._wake = asyncio.Event()
-        opening = asyncio.ensure_future(self._open())
+        opening = asyncio.ensure_future(self._open_voter())
         await asyncio.wait({opening})
         failure = opening.exception()
         if failure is not None:
@@ -148,7 +148,7 @@ class ConsensusThread:
             if failure is not None and self._on_halt is not None:
                 self._on_halt(self.voter.halted or "")
 
-    async def _open(self) -> None:
+    async def _open_voter(self) -> None:
         config = self.config
         data_dir = DataDir(config.data_dir)
         with ExitStack() as cleanup:
@@ -172,7 +172,7 @@ class ConsensusThread:
             await self._transport.start()
             self._transport.reach(self.voter.addresses)
             cleanup.pop_all()
-        self._work = ThreadPoolExecutor(1, thread_name_prefix="raft-work")
+        self._background_executor = ThreadPoolExecutor(1, thread_name_prefix="raft-work")
         log.info(
             "event=voter_open voter=%s entries=%d applied=%d term=%d",
             config.node_id,
@@ -186,7 +186,7 @@ class ConsensusThread:
         self._quorum_log = QuorumOutageLogger(time.monotonic())
         self._tick_due_at = loop.time()
         self._fsync_s = self.voter.counters.fsync_s
-        self._tick()
+        self._on_tick_timer()
         disk_checked_at = 0.0
         while not self._stopping:
             await self._wake.wait()
@@ -200,12 +200,12 @@ class ConsensusThread:
                 raise self._transport.failure
             task = self.voter.pop_background_task()
             if task is not None:
-                self._start_task(task)
+                self._start_background_task(task)
             if loop.time() - disk_checked_at > DISK_CHECK_INTERVAL_S:
                 disk_checked_at = loop.time()
-                self._check_disk()
+                self._check_free_disk_space()
 
-    def _tick(self) -> None:
+    def _on_tick_timer(self) -> None:
         loop = asyncio.get_running_loop()
         counters = self.voter.counters
         delay_s = loop.time() - self._tick_due_at - (counters.fsync_s - self._fsync_s)
@@ -213,7 +213,7 @@ class ConsensusThread:
         self._fsync_s = counters.fsync_s
         self._wake.set()
         self._tick_due_at = loop.time() + TICK_S
-        self._tick_handle = loop.call_at(self._tick_due_at, self._tick)
+        self._tick_handle = loop.call_at(self._tick_due_at, self._on_tick_timer)
 
     def _run_one_iteration(self) -> None:
         voter = self.voter
@@ -240,18 +240,18 @@ class ConsensusThread:
         counters.turns += 1
         busy_s = time.perf_counter() - started - (counters.fsync_s - waited_s)
         counters.turn_max_s = max(counters.turn_max_s, busy_s)
-        self._note(previous_status, voter.status)
+        self._log_role_change(previous_status, voter.status)
         self._quorum_log.poll(voter.status, time.monotonic())
 
     def _deliver_results(self) -> None:
-        if not self._answers:
+        if not self._pending_results:
             return
-        answers, self._answers = self._answers, defaultdict(list)
-        for loop, loop_answers in answers.items():
+        results, self._pending_results = self._pending_results, defaultdict(list)
+        for loop, loop_results in results.items():
             if not loop.is_closed():
-                loop.call_soon_threadsafe(resolve_futures, loop_answers)
+                loop.call_soon_threadsafe(resolve_futures, loop_results)
 
-    def _note(self, before: ReplicaStatus, after: ReplicaStatus) -> None:
+    def _log_role_change(self, before: ReplicaStatus, after: ReplicaStatus) -> None:
         if (before.role, before.leader_id, before.ready) != (after.role, after.leader_id, after.ready):
             log.info(
                 "event=role voter=%s role=%s leader=%s term=%d commit=%d ready=%s",
@@ -263,8 +263,8 @@ class ConsensusThread:
                 str(after.ready).lower(),
             )
 
-    def _start_task(self, task: BackgroundTask) -> None:
-        running = asyncio.get_running_loop().run_in_executor(self._work, task.run)
+    def _start_background_task(self, task: BackgroundTask) -> None:
+        running = asyncio.get_running_loop().run_in_executor(self._background_executor, task.run)
 
         def done(future: asyncio.Future[None]) -> None:
             if future.cancelled():
@@ -278,7 +278,7 @@ class ConsensusThread:
 
         running.add_done_callback(done)
 
-    def _check_disk(self) -> None:
+    def _check_free_disk_space(self) -> None:
         free_bytes = shutil.disk_usage(self.config.data_dir).free
         min_free_bytes = self.config.limits.disk_floor_bytes
         message = ""
@@ -322,7 +322,7 @@ class ConsensusThread:
             self._run_during_shutdown(self._calls.popleft())
         self._deliver_results()
         await self._transport.stop()
-        self._work.shutdown(cancel_futures=True)
+        self._background_executor.shutdown(cancel_futures=True)
         batch = self.voter.shutdown_batch() if orderly else None
         if batch is not None:
             self._run_during_shutdown(partial(self._store.write, batch))
@@ -385,8 +385,8 @@ class _DeferredTransport:
             self.transport.reach(addresses)
 
 
-def resolve_futures(answers: Iterable[Answer]) -> None:
+def resolve_futures(results: Iterable[PendingResult]) -> None:
     """Set the results of futures. This must run on the event loop that owns them."""
-    for future, value in answers:
+    for future, value in results:
         if not future.done():
             future.set_result(value)

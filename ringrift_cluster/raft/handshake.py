@@ -42,9 +42,9 @@ class FrameMac:
 
     __slots__ = ("_count", "_key")
 
-    def __init__(self, secret: bytes, role: bytes, greetings: bytes) -> None:
-        """Derive the key from the sender's `role` and both `Hello` messages (`greetings`), the initiator's first."""
-        self._key = hmac.digest(secret, b"ringrift frames " + role + greetings, hashlib.sha256)
+    def __init__(self, secret: bytes, role: bytes, hello_transcript: bytes) -> None:
+        """Derive the key from the sender's `role` and both `Hello` messages, with the initiator's message first."""
+        self._key = hmac.digest(secret, b"ringrift frames " + role + hello_transcript, hashlib.sha256)
         self._count = 0
 
     def next(self, frame: bytes) -> bytes:
@@ -121,21 +121,21 @@ class Handshake:
     def __init__(
         self,
         security: VoterAuthSettings,
-        greeter: HandshakeCallbacks,
+        callbacks: HandshakeCallbacks,
         counters: RaftCounters,
         pending: PendingConnections,
-        dials: Callable[[str], bool],
+        should_dial: Callable[[str], bool],
     ) -> None:
-        """Initialize the handshake. `dials` returns whether this voter wants a connection to the given node ID."""
+        """Initialize the handshake. `should_dial` returns whether this voter wants a connection to a node ID."""
         self._security = security
-        self._greeter = greeter
+        self._callbacks = callbacks
         self._counters = counters
         self._pending = pending
-        self._dials = dials
+        self._should_dial = should_dial
 
     async def perform_handshake(
         self,
-        greetings: HandshakeReader,
+        reader: HandshakeReader,
         writer: asyncio.StreamWriter,
         dialed: str | None,
         pending: PendingConnection | None,
@@ -145,16 +145,16 @@ class Handshake:
         `dialed` is the node that this voter connected to, or None for an incoming connection. Raises HandshakeFailed,
         and propagates read and decoding errors.
         """
-        our_hello = self._greeter.hello(secrets.token_bytes(32))
+        our_hello = self._callbacks.hello(secrets.token_bytes(32))
         our_bytes = encode(our_hello)
         writer.write(add_length_prefix(our_bytes))
-        their_bytes = await greetings.read_frame()
+        their_bytes = await reader.read_frame()
         their_hello = decode_handshake_message(their_bytes)
         if not isinstance(their_hello, Hello) or (dialed is not None and their_hello.node_id != dialed):
             raise HandshakeFailed(f"expected a Hello message from {dialed or 'the peer'}")
         self._check_certificate(writer, their_hello.node_id)
         if pending is not None:
-            pending.greeted = self._dials(their_hello.node_id) and their_hello.node_id != our_hello.node_id
+            pending.greeted = self._should_dial(their_hello.node_id) and their_hello.node_id != our_hello.node_id
         dialer, acceptor = (our_bytes, their_bytes) if dialed else (their_bytes, our_bytes)
         our_role, their_role = (b"dial", b"accept") if dialed else (b"accept", b"dial")
         our_proof = _encode_handshake_frame(HandshakeProof(self._compute_mac(our_role, dialer, acceptor)))
@@ -162,33 +162,35 @@ class Handshake:
         # connecting.
         if dialed:
             writer.write(our_proof)
-        proof = await greetings.next()
+        proof = await reader.next()
         expected = self._compute_mac(their_role, dialer, acceptor)
         if not isinstance(proof, HandshakeProof) or not hmac.compare_digest(proof.mac, expected):
             self._counters.refusals["wrong_secret"] += 1
             raise HandshakeFailed("the peer does not know the cluster's secret")
         if not dialed:
             writer.write(our_proof)
-        our_response = self._greeter.judge(their_hello)
-        await self._greeter.durable()
+        our_response = self._callbacks.judge(their_hello)
+        await self._callbacks.durable()
         writer.write(_encode_handshake_frame(our_response))
         if pending is not None and not our_response.reason:
             self._pending.mark_authenticated(pending, their_hello.node_id)
-        their_response = await greetings.next()
+        their_response = await reader.next()
         if not isinstance(their_response, HandshakeResponse):
             raise HandshakeFailed("expected a handshake response after the Hello message")
         if our_response.reason:
             # Ignore the response of a rejected node, especially any claim about this voter's log.
             self._counters.refusals[our_response.reason] += 1
             raise HandshakeFailed(our_response.detail)
-        self._greeter.answered(their_hello, their_response)
+        self._callbacks.answered(their_hello, their_response)
         if their_response.reason:
             self._counters.refusals["turned_away"] += 1
             raise HandshakeFailed(their_response.detail)
         under_tls = writer.get_extra_info("ssl_object") is not None
-        return their_hello.node_id, None if under_tls else self._frame_macs(our_role, their_role, dialer, acceptor)
+        return their_hello.node_id, None if under_tls else self._derive_frame_macs(
+            our_role, their_role, dialer, acceptor
+        )
 
-    def _frame_macs(
+    def _derive_frame_macs(
         self, our_role: bytes, their_role: bytes, dialer: bytes, acceptor: bytes
     ) -> tuple[FrameMac, FrameMac] | None:
         """Return the outbound and inbound frame MACs, or None if there is no secret to derive them from."""

@@ -60,7 +60,7 @@ class Journal:
 
     def __init__(self, stored: StoredLog, birth_id: str = "") -> None:
         self._entries: list[LogEntry] = [(e[0], e[1], e[2]) for e in stored.entries]
-        self._facts: dict[str, str] = dict(stored.facts)
+        self._metadata: dict[str, str] = dict(stored.facts)
         self._batch = JournalWriteBatch()
         self._birth_id = birth_id
         #: Entries at or below this index are committed or applied on this voter and must never be truncated.
@@ -197,17 +197,17 @@ class Journal:
 
     def get_metadata(self, name: str) -> str:
         """Return a persistent metadata value, or an empty string if it is not set."""
-        return self._facts.get(name, "")
+        return self._metadata.get(name, "")
 
     def set_durable_metadata(self, name: str, value: str) -> None:
         """Set a metadata value that must be on disk before any message that depends on it is sent."""
-        if self._facts.get(name) != value:
+        if self._metadata.get(name) != value:
             self._update_metadata(name, value)
             self._dirty = True
 
     def _update_metadata(self, name: str, value: str) -> None:
-        if self._facts.get(name) != value:
-            self._facts[name] = value
+        if self._metadata.get(name) != value:
+            self._metadata[name] = value
             self._batch.facts[name] = value
 
     def drop_entries_before(self, index: int) -> None:

@@ -174,9 +174,9 @@ class SqliteStore:
         except OSError as error:
             self._raise_storage_error("opened", error)
         if read_only and not path.exists():
-            raise self._corruption_error("is missing")
+            raise self._build_corruption_error("is missing")
         if is_missing_or_empty and self.mark is not None:
-            raise self._corruption_error(
+            raise self._build_corruption_error(
                 f"is {'empty' if path.exists() else 'missing'}, but its high-water mark file shows that it was in use"
             )
         try:
@@ -221,11 +221,11 @@ class SqliteStore:
     def _raise_storage_error(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
         """Raise JournalDamaged if SQLite reported corruption, or DiskFailed for any other error."""
         if is_corruption(error):
-            raise self._corruption_error(f"cannot be {failed_action} ({error})") from error
+            raise self._build_corruption_error(f"cannot be {failed_action} ({error})") from error
         disk_error = diagnose_error(self.path, error)
         raise DiskFailed(f"the journal {self.path} cannot be {failed_action}: {disk_error}") from disk_error
 
-    def _corruption_error(self, problem: str) -> JournalDamaged:
+    def _build_corruption_error(self, problem: str) -> JournalDamaged:
         return JournalDamaged(f"the journal {self.path} {problem}; {REPAIR_INSTRUCTIONS}")
 
     def _load_high_water_mark(self) -> tuple[HighWaterMark | None, str]:
@@ -256,7 +256,9 @@ class SqliteStore:
         # A corrupt free-page list would let a later write overwrite a page that is in use.
         (check_result,) = execute("PRAGMA quick_check(1)").fetchone()
         if check_result != "ok":
-            raise self._corruption_error(f"failed SQLite's integrity check ({' '.join(str(check_result).split())})")
+            raise self._build_corruption_error(
+                f"failed SQLite's integrity check ({' '.join(str(check_result).split())})"
+            )
         tables = {name for (name,) in execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if not tables and self.mark is None and not read_only:
             facts = {"schema": str(SCHEMA)}
@@ -268,7 +270,7 @@ class SqliteStore:
         elif not tables and self.mark is None:
             raise JournalNeverWritten(f"the journal {self.path} has not been initialized; start its node again")
         elif not {"entries", "facts"} <= tables:
-            raise self._corruption_error("is missing its tables")
+            raise self._build_corruption_error("is missing its tables")
 
     def _read_metadata(self) -> tuple[dict[str, str], LogSummary]:
         try:
@@ -281,7 +283,7 @@ class SqliteStore:
             summary = LogSummary.decode(text, facts)
         except (ValueError, TypeError) as error:
             if facts.get("schema", str(SCHEMA)) == str(SCHEMA):
-                raise self._corruption_error(
+                raise self._build_corruption_error(
                     "has metadata (term, vote, commit index, IDs) that does not match its checksum"
                 ) from error
             summary = LogSummary()
@@ -398,16 +400,16 @@ class SqliteStore:
         base, tail = summary.base, summary.tail
         if batch.drop_entries_before is not None:
             if first < batch.drop_entries_before <= last:
-                base = self._crc_at(batch.drop_entries_before - 1)
+                base = self._read_entry_crc(batch.drop_entries_before - 1)
             execute("DELETE FROM entries WHERE idx < ?", (batch.drop_entries_before,))
             first = max(first, batch.drop_entries_before)
         if not 0 < first <= last:
             return LogSummary(batch_number)
         if last != summary.last:
-            tail = self._crc_at(last)
+            tail = self._read_entry_crc(last)
         return LogSummary(batch_number, first, last, base, tail)
 
-    def _crc_at(self, index: int) -> int:
+    def _read_entry_crc(self, index: int) -> int:
         row = self._db.execute("SELECT crc FROM entries WHERE idx = ?", (index,)).fetchone()
         if row is None:
             raise sqlite3.DatabaseError(f"entry {index} is missing")

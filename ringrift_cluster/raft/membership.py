@@ -51,7 +51,7 @@ class Membership:
         """Load the membership state from the journal.
 
         `bootstrap` is the cluster's initial voter list, which is empty for a joining node. `base` is the configuration
-        in the snapshot. Raises MembersContradict if the journal was created for another node.
+        in the snapshot. Raises NodeIdMismatch if the journal was created for another node.
         """
         self.node_id = node_id
         self._journal = journal
@@ -66,7 +66,7 @@ class Membership:
         self.dismissed: str | None = None
         #: Nodes that receive entries although they are not in any configuration yet.
         self.invited: set[str] = set()
-        self._listed: _ConfigurationView | None = None
+        self._cached_view: _ConfigurationView | None = None
         stored_id, stored_voters = journal.get_metadata("node_id"), journal.get_metadata("voters")
         if stored_id and stored_id != node_id:
             raise NodeIdMismatch(
@@ -84,13 +84,13 @@ class Membership:
                 configured_voters.get(v.node, v) for v in msgspec.json.decode(stored_voters, type=tuple[VoterInfo, ...])
             )
         self._configurations.begin(() if self.joining else bootstrap, base)
-        self._names = tuple(sorted(v.node for v in bootstrap))
+        self._initial_voter_ids = tuple(sorted(v.node for v in bootstrap))
         if bootstrap:
             journal.set_durable_metadata("voters", msgspec.json.encode(bootstrap).decode())
         if not journal.get_metadata("log_id"):
             journal.set_durable_metadata("log_id", log_id)
         #: Each other voter's log ID, and whether that log has ever been seen as admitted.
-        self._known: dict[str, list[str | bool]] = json.loads(journal.get_metadata("known_logs") or "{}")
+        self._known_logs: dict[str, list[str | bool]] = json.loads(journal.get_metadata("known_logs") or "{}")
         self._admit_if_eligible()
 
     # Cluster configuration
@@ -112,11 +112,11 @@ class Membership:
     def _configuration_view(self) -> _ConfigurationView:
         """Return the values derived from the current configuration, cached because every message needs them."""
         configuration = self._configurations.effective
-        view = self._listed
+        view = self._cached_view
         if view is None or view.configuration is not configuration:
             names = tuple(sorted(configuration.names))
             others = tuple(n for n in names if n != self.node_id)
-            view = self._listed = _ConfigurationView(configuration, names, others, configuration.of(self.node_id))
+            view = self._cached_view = _ConfigurationView(configuration, names, others, configuration.of(self.node_id))
         return view
 
     @property
@@ -224,14 +224,14 @@ class Membership:
         return response
 
     def _record_peer_log_id(self, peer: str, log_id: str, *, admitted: bool) -> None:
-        was_admitted = admitted or self._known.get(peer) == [log_id, True]
-        if self._known.get(peer) != [log_id, was_admitted]:
-            self._known[peer] = [log_id, was_admitted]
-            self._journal.set_durable_metadata("known_logs", json.dumps(self._known, sort_keys=True))
+        was_admitted = admitted or self._known_logs.get(peer) == [log_id, True]
+        if self._known_logs.get(peer) != [log_id, was_admitted]:
+            self._known_logs[peer] = [log_id, was_admitted]
+            self._journal.set_durable_metadata("known_logs", json.dumps(self._known_logs, sort_keys=True))
 
     def mark_peer_admitted(self, peer: str) -> None:
         """Record a peer's log as admitted after the peer acknowledged entries, which only an admitted log does."""
-        log_record = self._known.get(peer)
+        log_record = self._known_logs.get(peer)
         if log_record is not None and not log_record[1]:
             self._record_peer_log_id(peer, str(log_record[0]), admitted=True)
 
@@ -239,7 +239,7 @@ class Membership:
         """Return a peer's latest log ID if that log was admitted or invited, or an empty string otherwise."""
         if peer == self.node_id:
             return self.log_id
-        log_id, was_admitted = self._known.get(peer, ["", False])
+        log_id, was_admitted = self._known_logs.get(peer, ["", False])
         return str(log_id) if was_admitted or peer in self.invited else ""
 
     def _judge(self, hello: Hello) -> HandshakeResponse:
@@ -271,15 +271,15 @@ class Membership:
                 "continues as a "
                 f"follower; run `ringrift-node voters add {peer}` to make it a voter",
             )
-        if not committed.index and not hello.configured and tuple(sorted(hello.voters)) != self._names:
+        if not committed.index and not hello.configured and tuple(sorted(hello.voters)) != self._initial_voter_ids:
             return HandshakeResponse(
                 "other_voters",
-                f"{self.node_id} is configured with the voters {', '.join(self._names)}, "
+                f"{self.node_id} is configured with the voters {', '.join(self._initial_voter_ids)}, "
                 f"but {peer} is configured with {', '.join(hello.voters)}",
             )
         if any(v.log_id == hello.log_id for v in peer_records):
             return WELCOME
-        log_id, was_admitted = self._known.get(peer, [hello.log_id, False])
+        log_id, was_admitted = self._known_logs.get(peer, [hello.log_id, False])
         # An admitted log replaces a recorded log that was never seen as admitted, because at most one of a voter's logs
         # can be admitted.
         is_different_log = log_id != hello.log_id and (was_admitted or not hello.admitted)
@@ -296,7 +296,7 @@ class Membership:
     def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
         """Handle the peer's response to this voter's `Hello`.
 
-        Raises DiskLost if the peer has a different log ID on record for this voter.
+        Raises RaftLogLost if the peer has a different log ID on record for this voter.
         """
         if answer.reason:
             self._accepted_by.pop(hello.node_id, None)
@@ -333,9 +333,11 @@ class Membership:
     def _admit_if_eligible(self) -> None:
         if self.joining or self._journal.get_metadata("admitted"):
             return
-        others = [n for n in self._names if n != self.node_id]
+        others = [n for n in self._initial_voter_ids if n != self.node_id]
         acceptance_count = sum(1 for peer in self._accepted_by if peer in others)
-        is_new_cluster = not any(self._accepted_by.values()) and acceptance_count + 1 >= len(self._names) // 2 + 1
+        is_new_cluster = (
+            not any(self._accepted_by.values()) and acceptance_count + 1 >= len(self._initial_voter_ids) // 2 + 1
+        )
         is_recorded_by_majority = acceptance_count > len(others) / 2
         if is_new_cluster or is_recorded_by_majority:
             self._journal.set_durable_metadata("admitted", "1")

@@ -173,7 +173,7 @@ def _precondition_timeout_s(voter: Voter) -> float:
 
 def not_yet(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
     """Return the error that prevents appending this voter list now, or None."""
-    if not _own_term_committed(voter):
+    if not _has_committed_in_current_term(voter):
         return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
     if not voter.membership.configuration.index or not _is_configuration_applied(voter):
         return ChangeRefused("a majority has not applied the previous voter configuration yet; retry the request")
@@ -200,7 +200,7 @@ def _is_unreachable(voter: Voter, peer: str, now: float) -> bool:
     return now - voter.raft.last_response_times.get(peer, 0.0) > 2 * voter.timing.election_min_s
 
 
-def _own_term_committed(voter: Voter) -> bool:
+def _has_committed_in_current_term(voter: Voter) -> bool:
     return voter.journal.term_at(voter.raft.commit) == voter.raft.term
 
 
@@ -235,12 +235,12 @@ def advance_change(voter: Voter, now: float) -> None:
         if _is_configuration_applied(voter) and configuration.index >= change.index:
             _finish_change(voter, configuration)
     elif change.joins is not None:
-        _track_catch_up(voter, change, change.joins, now)
+        _add_voter_once_caught_up(voter, change, change.joins, now)
     else:
-        _remove_or_move(voter, change, now)
+        _advance_removal_or_address_change(voter, change, now)
 
 
-def _remove_or_move(voter: Voter, change: MembershipChange, now: float) -> None:
+def _advance_removal_or_address_change(voter: Voter, change: MembershipChange, now: float) -> None:
     voters = change.resulting_voters(voter.membership.configuration.voters)
     refusal = not_yet(voter, voters, now)
     if refusal is None:
@@ -249,7 +249,7 @@ def _remove_or_move(voter: Voter, change: MembershipChange, now: float) -> None:
         _finish_change(voter, refusal)
 
 
-def _track_catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
+def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
     """Track the new voter's catch-up rounds, and add it once a round takes less than an election timeout."""
     refusal: ChangeRefused | None = None
     match_index = voter.raft.match_index.get(new_voter.node, 0)
@@ -295,7 +295,7 @@ def _record_log_ids(voter: Voter, now: float) -> None:
         return
     if (
         now - changes.led_since < RECORD_LOG_IDS_DELAY_S
-        or not _own_term_committed(voter)
+        or not _has_committed_in_current_term(voter)
         or not _is_configuration_applied(voter)
     ):
         return
@@ -338,10 +338,12 @@ def fail_pending_change(voter: Voter, reason: str) -> None:
 def voter_replication_states(voter: Voter) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
-    return [_voter_state(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))]
+    return [
+        _build_voter_state(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))
+    ]
 
 
-def _voter_state(voter: Voter, name: str, now: float) -> VoterState:
+def _build_voter_state(voter: Voter, name: str, now: float) -> VoterState:
     raft, replication, membership = voter.raft, voter.replication, voter.membership
     if name == voter.node_id:
         return VoterState(name, "voter", voter.journal.last_index, raft.applied, 0)

@@ -184,8 +184,8 @@ Raft = (
 HandshakeMessage = Hello | HandshakeProof | HandshakeResponse
 
 _encoder = msgspec.msgpack.Encoder()
-_raft: msgspec.msgpack.Decoder[Raft] = msgspec.msgpack.Decoder(Raft)
-_greeting: msgspec.msgpack.Decoder[HandshakeMessage] = msgspec.msgpack.Decoder(HandshakeMessage)
+_raft_decoder: msgspec.msgpack.Decoder[Raft] = msgspec.msgpack.Decoder(Raft)
+_handshake_decoder: msgspec.msgpack.Decoder[HandshakeMessage] = msgspec.msgpack.Decoder(HandshakeMessage)
 
 
 def encode(message: Message) -> bytes:
@@ -195,9 +195,9 @@ def encode(message: Message) -> bytes:
 
 def decode(data: bytes | bytearray) -> Raft:
     """Decode a message received after the handshake. Raises msgspec.MsgspecError."""
-    return _raft.decode(data)
+    return _raft_decoder.decode(data)
 
 
 def decode_handshake_message(data: bytes) -> HandshakeMessage:
     """Decode a handshake message. Raises msgspec.MsgspecError."""
-    return _greeting.decode(data)
+    return _handshake_decoder.decode(data)

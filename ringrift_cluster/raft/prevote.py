@@ -57,16 +57,16 @@ def on_leader_disconnected(voter: Voter) -> None:
     voter.election.heard_at = _NEVER
     voter.election.leader_missed = True
     voter.raft.deadline = min(
-        voter.raft.deadline, _random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
+        voter.raft.deadline, _pick_random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
     )
 
 
 def reset_election_timeout(voter: Voter) -> None:
     """Reset the randomized election timeout."""
-    voter.raft.deadline = _random_deadline(voter, voter.timing.election_min_s, voter.timing.election_max_s)
+    voter.raft.deadline = _pick_random_deadline(voter, voter.timing.election_min_s, voter.timing.election_max_s)
 
 
-def _random_deadline(voter: Voter, min_s: float, max_s: float) -> float:
+def _pick_random_deadline(voter: Voter, min_s: float, max_s: float) -> float:
     return voter.clock() + min_s + (max_s - min_s) * environment.rng.random()
 
 

@@ -106,7 +106,7 @@ class ProposalQueue:
         # restarted.
         self._last_number = salt % _INITIAL_SEQUENCE_RANGE
         #: Unsent results for the voters that forwarded proposals to this voter.
-        self._answers: dict[str, list[ForwardResult]] = {}
+        self._unsent_results: dict[str, list[ForwardResult]] = {}
         self._clock_term = 0
         self._clock_started_at = 0.0
         self._stamped_at = 0.0
@@ -121,7 +121,7 @@ class ProposalQueue:
         """Queue the commands, or reject them immediately through `done`. An empty sequence is a read barrier."""
         size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _COMMAND_OVERHEAD * len(commands)
         proposal = Proposal(commands, now + timeout_s, done, now, size)
-        refusal = self._rejection_error(proposal)
+        refusal = self._find_rejection_error(proposal)
         if refusal is not None:
             self._counters.refusals[type(refusal).__name__.lower()] += 1
             proposal.end(refusal)
@@ -129,7 +129,7 @@ class ProposalQueue:
         self._queue.append(proposal)
         self._queue_bytes += size
 
-    def _rejection_error(self, proposal: Proposal) -> ReplicaError | None:
+    def _find_rejection_error(self, proposal: Proposal) -> ReplicaError | None:
         if proposal.size_bytes > MAX_COMMAND_BYTES:
             largest = max(map(len, proposal.commands), default=0)
             if largest > MAX_COMMAND_BYTES:
@@ -161,7 +161,7 @@ class ProposalQueue:
         """
         if self.held:
             return None
-        while self._queue and self._has_capacity():
+        while self._queue and self._has_in_flight_capacity():
             group, commands = self._dequeue_proposal_batch(now, level)
             if group:
                 return self._build_entry(term, now, group, commands)
@@ -169,7 +169,7 @@ class ProposalQueue:
             return self._build_entry(term, now, [], [])
         return None
 
-    def _has_capacity(self) -> bool:
+    def _has_in_flight_capacity(self) -> bool:
         limits = self._limits
         return (
             len(self._in_flight) < limits.in_flight
@@ -191,7 +191,7 @@ class ProposalQueue:
             count = len(commands) + len(proposal.commands)
             if group and (size > MAX_ENTRY_BYTES or count > self._limits.commands_per_entry):
                 break
-            self._dequeue()
+            self._dequeue_proposal()
             if proposal.deadline <= now:
                 proposal.end(NoLeader("the proposal timed out in the queue"))
                 continue
@@ -241,7 +241,7 @@ class ProposalQueue:
 
     # Forwarding to the leader
 
-    def _dequeue(self) -> Proposal:
+    def _dequeue_proposal(self) -> Proposal:
         proposal = self._queue.popleft()
         self._queue_bytes -= proposal.size_bytes
         return proposal
@@ -252,7 +252,7 @@ class ProposalQueue:
             items: list[tuple[int, list[bytes], int]] = []
             size = 0
             while self._queue and size < _FORWARD_BYTES:
-                proposal = self._dequeue()
+                proposal = self._dequeue_proposal()
                 remaining_ms = int((proposal.deadline - now) * 1000)
                 if remaining_ms <= 0:
                     proposal.end(NoLeader("the proposal timed out in the queue"))
@@ -292,7 +292,7 @@ class ProposalQueue:
             return
         entry = self._pop_in_flight(index)
         if entry.term != term:
-            self._requeue(entry)
+            self._requeue_proposals(entry)
             return
         start = 0
         for proposal in entry.proposals:
@@ -303,7 +303,7 @@ class ProposalQueue:
     def replaced(self, applied: int) -> None:
         """Requeue the proposals still in flight at or below `applied`, because other entries have replaced theirs."""
         for index in [i for i in self._in_flight if i <= applied]:
-            self._requeue(self._pop_in_flight(index))
+            self._requeue_proposals(self._pop_in_flight(index))
 
     def skipped(self, applied: int) -> None:
         """Fail the proposals in flight at or below `applied`, because an installed snapshot may or may not include
@@ -321,7 +321,7 @@ class ProposalQueue:
         self._in_flight_commands -= len(entry.cached_decoded_entry.commands)
         return entry
 
-    def _requeue(self, entry: UnappliedEntry) -> None:
+    def _requeue_proposals(self, entry: UnappliedEntry) -> None:
         # Another leader's entry was committed at this index, so this entry never will be and is safe to retry.
         for proposal in reversed(entry.proposals):
             if not proposal.ended:
@@ -330,7 +330,7 @@ class ProposalQueue:
 
     def peer_lost(self, peer: str) -> None:
         """Fail the proposals that were forwarded to a disconnected voter, because their outcome is unknown."""
-        self._answers.pop(peer, None)
+        self._unsent_results.pop(peer, None)
         for number, (leader, proposal) in list(self._forwarded.items()):
             if leader == peer:
                 del self._forwarded[number]
@@ -360,13 +360,13 @@ class ProposalQueue:
                     commands,
                     now,
                     min(remaining_ms / 1000, _MAX_FORWARDED_TIMEOUT_S),
-                    self._result_callback(peer, number),
+                    self._make_forward_result_callback(peer, number),
                 )
             else:
                 self._queue_forward_result(peer, ForwardResult(number, 0, 0, [], "not_leader"))
 
-    def _result_callback(self, peer: str, number: int) -> Callable[[Outcome], None]:
-        def answer(outcome: Outcome) -> None:
+    def _make_forward_result_callback(self, peer: str, number: int) -> Callable[[Outcome], None]:
+        def queue_result(outcome: Outcome) -> None:
             if isinstance(outcome, Proposed):
                 result = ForwardResult(number, outcome.index, outcome.term, list(outcome.results))
             else:
@@ -374,20 +374,20 @@ class ProposalQueue:
                 result = ForwardResult(number, 0, 0, [], refusal, str(outcome))
             self._queue_forward_result(peer, result)
 
-        return answer
+        return queue_result
 
     def _queue_forward_result(self, peer: str, result: ForwardResult) -> None:
-        self._answers.setdefault(peer, []).append(result)
+        self._unsent_results.setdefault(peer, []).append(result)
 
     @property
     def has_unsent_results(self) -> bool:
         """Whether there are results for `send_results` to send."""
-        return bool(self._answers)
+        return bool(self._unsent_results)
 
     def send_results(self) -> None:
         """Send the results of forwarded proposals to the voters that forwarded them."""
-        answers, self._answers = self._answers, {}
-        for peer, results in answers.items():
+        results_by_peer, self._unsent_results = self._unsent_results, {}
+        for peer, results in results_by_peer.items():
             self._send(peer, ForwardedResults(results))
 
     def on_forward_results(self, peer: str, forwarded: ForwardedResults) -> None:

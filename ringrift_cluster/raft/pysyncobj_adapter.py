@@ -46,7 +46,7 @@ class ClockAndRandomSource(threading.local):
 environment = ClockAndRandomSource()
 
 
-class _Random:
+class _ThreadLocalRandom:
     """A replacement for the `random` module."""
 
     @staticmethod
@@ -71,13 +71,13 @@ class RawBytesPickler:
         raise TypeError("pickling is disabled; commands must be of type bytes")
 
 
-class _NoPoller:
+class _NoOpPoller:
     """A no-op poller. pysyncobj has no sockets to poll, because this package provides the transport."""
 
     def poll(self, timeout: float) -> None: ...
 
 
-class _NoSerializer:
+class _NoOpSerializer:
     """A no-op serializer that never has snapshot data to send, because this package manages snapshots itself."""
 
     def getTransmissionData(self, transmission_id: object) -> None:  # noqa: N802 - the library's name
@@ -93,14 +93,14 @@ class _NoSerializer:
 REPLACED: dict[str, Any] = {
     "createJournal": lambda journal: journal,
     "monotonicTime": lambda: environment.clock(),
-    "random": _Random,
+    "random": _ThreadLocalRandom,
     "pickle": RawBytesPickler,
-    "createPoller": lambda kind: _NoPoller(),
+    "createPoller": lambda kind: _NoOpPoller(),
     "PIPE_NOTIFIER_ENABLED": False,
 }
 
 
-def _load_private_copy() -> ModuleType:
+def _load_patched_syncobj_module() -> ModuleType:
     """Load a private copy of `pysyncobj.syncobj` with the overrides in `REPLACED`.
 
     Other users of pysyncobj in this process are not affected.
@@ -117,7 +117,7 @@ def _load_private_copy() -> ModuleType:
     return copy
 
 
-private_syncobj: Any = _load_private_copy()
+private_syncobj: Any = _load_patched_syncobj_module()
 
 
 def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
@@ -284,10 +284,10 @@ class OutboundMessages(Transport):  # type: ignore[misc]
 
     def __init__(self, send: Callable[[str, dict[str, Any]], None]) -> None:
         super().__init__(None, None, [])
-        self._give = send
+        self._send = send
 
     def send(self, node: SyncObjNode, message: dict[str, Any]) -> bool:
-        self._give(node, message)
+        self._send(node, message)
         return True
 
 
@@ -316,14 +316,14 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         be sent to the other voters immediately.
         """
         self._apply = apply
-        self._urgent = urgent
+        self._is_commit_broadcast_urgent = urgent
         self._journal = journal
         self._transport = OutboundMessages(send)
         nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
         super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=SyncObjNode, transport=self._transport)
         self.state = SyncObjState(self)
-        self.state.set_serializer(_NoSerializer())
+        self.state.set_serializer(_NoOpSerializer())
 
     @private_syncobj.replicated  # type: ignore[untyped-decorator]
     def entry(self, data: bytes) -> None:
@@ -353,7 +353,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
                 break
         if first <= last:
             state.set_append_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
-        return first <= last and self._urgent()
+        return first <= last and self._is_commit_broadcast_urgent()
 
     def receive(self, peer: str, message: dict[str, Any]) -> None:
         self._transport._onMessageReceived(library_node(peer), message)

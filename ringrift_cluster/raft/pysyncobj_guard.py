@@ -74,7 +74,7 @@ def send_library_message(voter: Voter, peer: str, message: dict[str, Any]) -> No
     """Translate and send a pysyncobj message. Votes and acknowledgements wait until the journal is durable."""
     match message["type"]:
         case "append_entries":
-            _send_append(voter, peer, message)
+            _send_append_entries(voter, peer, message)
         case "next_node_idx":
             send_append_reply(voter, peer, message["next_node_idx"], success=message["success"])
         case "request_vote":
@@ -108,7 +108,7 @@ def send_append_reply(voter: Voter, peer: str, next_index: int, *, success: bool
     emit(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
 
 
-def _send_append(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def _send_append_entries(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     if "transmission" in message:
         raise LogDiverged("pysyncobj tried to split an entry into chunks, but entries should never be that large")
     if "serialized" in message:
@@ -252,7 +252,7 @@ def accept_leader(voter: Voter, peer: str, term: int) -> bool:
 
 
 def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
-    if not _is_well_formed(append):
+    if not _is_append_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
     if not accept_leader(voter, peer, append.term):
@@ -303,7 +303,7 @@ def log_contains_entry(voter: Voter, index: int, term: int) -> bool:
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
 
-def _is_well_formed(append: AppendEntries) -> bool:
+def _is_append_well_formed(append: AppendEntries) -> bool:
     index, term = append.prev_index, append.prev_term
     for data, entry_index, entry_term in append.entries:
         if entry_index != index + 1 or entry_term < term or not data or data[0] not in (REGULAR, NO_OP, CONFIGURATION):
@@ -336,38 +336,38 @@ def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 # Log replication: leader side
 
 
-def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
+def on_append_reply(voter: Voter, peer: str, reply: AppendReply) -> None:
     raft, replication, refusals = voter.raft, voter.replication, voter.counters.refusals
-    if answer.term > raft.term:
-        adopt_higher_term(voter, answer.term)
+    if reply.term > raft.term:
+        adopt_higher_term(voter, reply.term)
         return
-    if answer.term < raft.term or raft.role != LEADER:
+    if reply.term < raft.term or raft.role != LEADER:
         refusals["stale_reply"] += 1
         return
     if peer not in raft.match_index:
         refusals["not_a_voter"] += 1
         return
-    replication.applied_by[peer] = answer.applied
+    replication.applied_by[peer] = reply.applied
     replication.last_response_term[peer] = raft.term
     match_index = raft.match_index[peer]
-    if answer.last_index < match_index:
+    if reply.last_index < match_index:
         replication.excluded[peer] = (
-            f"{peer} acknowledged entry {match_index} in term {answer.term}, "
-            f"but its log now ends at {answer.last_index}: "
+            f"{peer} acknowledged entry {match_index} in term {reply.term}, "
+            f"but its log now ends at {reply.last_index}: "
             f"its disk lost data; run `ringrift-node voters remove {peer}`, restart that node and run "
             f"`ringrift-node voters add {peer}`"
         )
         raft.match_index[peer] = 0
         return
-    if answer.next_index > voter.journal.last_index + 1:
+    if reply.next_index > voter.journal.last_index + 1:
         refusals["malformed"] += 1
         return
-    if answer.success:
+    if reply.success:
         previous_next_index = raft.next_index[peer]
-        deliver_to_pysyncobj(voter, peer, _next_index_message(answer.next_index, success=True))
-        raft.next_index[peer] = max(previous_next_index, answer.next_index, raft.match_index[peer] + 1)
+        deliver_to_pysyncobj(voter, peer, _build_next_index_message(reply.next_index, success=True))
+        raft.next_index[peer] = max(previous_next_index, reply.next_index, raft.match_index[peer] + 1)
         return
-    retry_index = max(answer.next_index, match_index + 1, 2)
+    retry_index = max(reply.next_index, match_index + 1, 2)
     now = voter.clock()
     last_backoff = replication.last_backoff.get(peer)
     if (
@@ -379,9 +379,9 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         raft.last_response_times[peer] = now
         return
     replication.last_backoff[peer] = (retry_index, match_index, now)
-    deliver_to_pysyncobj(voter, peer, _next_index_message(retry_index, success=False))
+    deliver_to_pysyncobj(voter, peer, _build_next_index_message(retry_index, success=False))
     raft.append_on_next_tick()
 
 
-def _next_index_message(index: int, *, success: bool) -> dict[str, Any]:
+def _build_next_index_message(index: int, *, success: bool) -> dict[str, Any]:
     return {"type": "next_node_idx", "next_node_idx": index, "reset": not success, "success": success}

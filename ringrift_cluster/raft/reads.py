@@ -34,7 +34,7 @@ class PendingReads:
         self._timing = timing
         self._clock = clock
         self._waiting: list[_WaitingRead] = []
-        self._for_barrier: list[_WaitingRead] = []
+        self._awaiting_barrier: list[_WaitingRead] = []
         self._halted: str | None = None
 
     def submit(self, consistency: Consistency, at_least: int, wait_s: float, reader: Reader) -> None:
@@ -45,15 +45,15 @@ class PendingReads:
         now = self._clock()
         if consistency is Consistency.LINEARIZABLE:
             wait_s = max(wait_s, self._timing.barrier_s)
-            self._for_barrier.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
+            self._awaiting_barrier.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
         else:
             self._waiting.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
 
     def propose_read_barrier(self, now: float) -> None:
         """Propose one barrier for all linearizable reads that arrived since the last turn."""
-        if not self._for_barrier:
+        if not self._awaiting_barrier:
             return
-        readers, self._for_barrier = self._for_barrier, []
+        readers, self._awaiting_barrier = self._awaiting_barrier, []
         timeout_s = max(r.deadline for r in readers) - now
 
         def done(outcome: Outcome) -> None:
@@ -84,11 +84,11 @@ class PendingReads:
             if applied >= read.at_least and fresh:
                 read.reader(machine)
             elif now >= read.deadline:
-                read.reader(self._stale_read_error(read, applied, contact_age_s))
+                read.reader(self._build_stale_read_error(read, applied, contact_age_s))
             else:
                 self._waiting.append(read)
 
-    def _stale_read_error(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
+    def _build_stale_read_error(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
         if applied < read.at_least:
             return Stale(f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})")
         return Stale(
@@ -98,7 +98,7 @@ class PendingReads:
 
     def halt(self, reason: str) -> None:
         self._halted = reason
-        pending_reads = [*self._waiting, *self._for_barrier]
-        self._waiting, self._for_barrier = [], []
+        pending_reads = [*self._waiting, *self._awaiting_barrier]
+        self._waiting, self._awaiting_barrier = [], []
         for read in pending_reads:
             read.reader(Halted(reason))

@@ -68,7 +68,7 @@ def read_surviving_state(data_dir: Path, node: str) -> RecoveredState:
         raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; pass that name to --keep")
     # Omit the usual repair instructions, because they rely on the other voters.
     recovered = RecoveredState(
-        report, _newest_snapshot(paths), [_strip_repair_instructions(damage) for damage in report.damages]
+        report, _load_newest_intact_snapshot(paths), [_strip_repair_instructions(damage) for damage in report.damages]
     )
     try:
         _replay_journal(paths, recovered)
@@ -84,7 +84,7 @@ def _strip_repair_instructions(damage: str) -> str:
     return damage.removesuffix(REPAIR_INSTRUCTIONS).rstrip(";: ")
 
 
-def _newest_snapshot(paths: DataDir) -> StateMachine:
+def _load_newest_intact_snapshot(paths: DataDir) -> StateMachine:
     positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
     for index, term in reversed(positions):
         try:
@@ -202,13 +202,13 @@ def _stage_new_cluster(
     staging = _staging_dir(paths)
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        return _write_files(staging, voter, machine, term, old_cluster_id, reason)
+        return _write_new_cluster_files(staging, voter, machine, term, old_cluster_id, reason)
     except (RaftError, OSError):
         shutil.rmtree(staging.root, ignore_errors=True)
         raise
 
 
-def _write_files(
+def _write_new_cluster_files(
     staging: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> NewCluster:
     staging.create()

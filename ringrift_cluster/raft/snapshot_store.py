@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 SYNC_INTERVAL_BYTES = 8 << 20
 
 
-class _SyncedWriter(io.BufferedWriter):
+class _PeriodicallySyncingWriter(io.BufferedWriter):
     """A writer that syncs every `SYNC_INTERVAL_BYTES`, because one large sync would delay the Raft log on the same
     disk.
     """
@@ -41,7 +41,7 @@ class _SyncedWriter(io.BufferedWriter):
 
 def write_snapshot(path: Path, frozen: FrozenState, header: Header) -> None:
     """Write and sync a snapshot under a temporary name. Call `rename_snapshot` afterwards. Raises OSError."""
-    with _SyncedWriter(path) as out:
+    with _PeriodicallySyncingWriter(path) as out:
         write(frozen, header, out)
         out.sync()
 

@@ -28,12 +28,12 @@ RETRY_S = 1.0
 
 
 @dataclass(slots=True)
-class _Transfer:
+class _SnapshotDownload:
     offer: OfferSnapshot
     peer: str
     path: Path
     offset: int
-    asked_at: float
+    requested_at: float
     complete: bool = False
 
 
@@ -43,7 +43,7 @@ class SnapshotDownloader:
     def __init__(self, directory: Path, send: Callable[[str, Message], None]) -> None:
         self._directory = directory
         self._send = send
-        self._transfer: _Transfer | None = None
+        self._transfer: _SnapshotDownload | None = None
 
     def start_download(self, peer: str, offer: OfferSnapshot, now: float) -> None:
         """Start or resume the download of an offered snapshot that this voter needs."""
@@ -53,10 +53,10 @@ class SnapshotDownloader:
                 # The downloaded file is being verified in another thread.
                 return
             is_same_file = transfer.offer.sha256 == offer.sha256
-            is_stalled = now - transfer.asked_at > RETRY_S
+            is_stalled = now - transfer.requested_at > RETRY_S
             if (is_same_file and transfer.peer != peer) or (is_stalled and (is_same_file or transfer.peer == peer)):
                 transfer.peer = peer
-                self._ask(transfer, now)
+                self._request_next_chunk(transfer, now)
                 return
             if is_same_file or not is_stalled:
                 # A busy leader creates a newer snapshot before the download finishes, but retains the old one and the
@@ -64,15 +64,15 @@ class SnapshotDownloader:
                 return
             self.drop()
         path = self._directory / f"{offer.index}-{offer.snapshot_term}-{offer.sha256[:16]}.part"
-        self._transfer = _Transfer(offer, peer, path, 0, now)
+        self._transfer = _SnapshotDownload(offer, peer, path, 0, now)
         try:
             path.write_bytes(b"")
         except OSError as error:
             _raise_disk_failed(path, error)
-        self._ask(self._transfer, now)
+        self._request_next_chunk(self._transfer, now)
 
-    def _ask(self, transfer: _Transfer, now: float) -> None:
-        transfer.asked_at = now
+    def _request_next_chunk(self, transfer: _SnapshotDownload, now: float) -> None:
+        transfer.requested_at = now
         offer = transfer.offer
         self._send(transfer.peer, FetchSnapshotPart(offer.index, offer.snapshot_term, transfer.offset))
 
@@ -95,7 +95,7 @@ class SnapshotDownloader:
         except OSError as error:
             _raise_disk_failed(transfer.path, error)
         if transfer.offset < offer.size_bytes:
-            self._ask(transfer, now)
+            self._request_next_chunk(transfer, now)
             return None
         transfer.complete = True
         return SnapshotFile(transfer.path, offer.index, offer.snapshot_term, offer.size_bytes, offer.sha256)

@@ -84,11 +84,11 @@ def is_ready(voter: Voter) -> bool:
 def contact_age_s(voter: Voter, now: float) -> float:
     """Return the seconds since the last contact with the leader or, on the leader, since a quorum last responded."""
     # Keep the latest contact time even after the connections are lost.
-    voter.contact_at = max(voter.contact_at, _last_contact(voter, now))
+    voter.contact_at = max(voter.contact_at, _last_leader_contact_time(voter, now))
     return max(0.0, now - voter.contact_at) if voter.contact_at > 0 else NEVER_MS / 1000
 
 
-def _last_contact(voter: Voter, now: float) -> float:
+def _last_leader_contact_time(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
     peers, answered_at = voter.membership.others, voter.raft.last_response_times
@@ -164,15 +164,15 @@ class QuorumOutageLogger:
 
     def __init__(self, now: float) -> None:
         #: When a leader was last known, or when the voter started.
-        self._led_at = now
+        self._leader_known_at = now
         self._leader_missed = False
         #: On the leader: since when each unreachable voter has been unreachable, and whether that has been logged.
-        self._silent: dict[str, tuple[float, bool]] = {}
+        self._unreachable: dict[str, tuple[float, bool]] = {}
 
     def poll(self, status: ReplicaStatus, now: float) -> None:
         """Compare the current status with the previous observations, and log lasting changes."""
         if status.leader_id is None and status.halted is None and status.role != "learner":
-            self._watch_leader(status, now)
+            self._log_missing_leader(status, now)
         else:
             if self._leader_missed and status.leader_id is not None:
                 log.warning(
@@ -180,31 +180,31 @@ class QuorumOutageLogger:
                     status.node_id,
                     status.leader_id,
                     status.term,
-                    now - self._led_at,
+                    now - self._leader_known_at,
                 )
-            self._led_at, self._leader_missed = now, False
+            self._leader_known_at, self._leader_missed = now, False
         if status.role == "leader":
-            self._watch_voters(status, now)
+            self._log_voter_reachability_changes(status, now)
         else:
-            self._silent.clear()
+            self._unreachable.clear()
 
-    def _watch_leader(self, status: ReplicaStatus, now: float) -> None:
-        if not self._leader_missed and now - self._led_at > OUTAGE_LOG_DELAY_S:
+    def _log_missing_leader(self, status: ReplicaStatus, now: float) -> None:
+        if not self._leader_missed and now - self._leader_known_at > OUTAGE_LOG_DELAY_S:
             self._leader_missed = True
             reason = explain_no_leader(status.voters, {status.node_id, *status.voters_heard})
             log.error("event=no_leader voter=%s term=%d detail=%s", status.node_id, status.term, reason)
 
-    def _watch_voters(self, status: ReplicaStatus, now: float) -> None:
+    def _log_voter_reachability_changes(self, status: ReplicaStatus, now: float) -> None:
         """Log voters that become unreachable or recover. Only the leader receives responses from every voter."""
         unreachable = set(status.voters).difference(status.voters_heard)
         for voter in sorted(unreachable):
-            since, logged = self._silent.setdefault(voter, (now, False))
+            since, logged = self._unreachable.setdefault(voter, (now, False))
             if not logged and now - since > OUTAGE_LOG_DELAY_S:
-                self._silent[voter] = (since, True)
+                self._unreachable[voter] = (since, True)
                 log.warning(
                     "event=voter_silent voter=%s heard=%d of=%d", voter, len(status.voters_heard), len(status.voters)
                 )
-        for voter in sorted(self._silent.keys() - unreachable):
-            since, logged = self._silent.pop(voter)
+        for voter in sorted(self._unreachable.keys() - unreachable):
+            since, logged = self._unreachable.pop(voter)
             if logged and voter in status.voters:
                 log.warning("event=voter_heard voter=%s after_s=%.1f", voter, now - since)

@@ -159,7 +159,7 @@ class Transport:
         self._bind = bind
         #: The addresses of the peers to stay connected to. `_dialing` contains the peers that have a connection task.
         self._addresses: dict[str, str] = {}
-        self._elsewhere = elsewhere or {}
+        self._fallback_addresses = elsewhere or {}
         self._dialing: set[str] = set()
         self._security = security
         self._outbound_bytes = outbound_bytes
@@ -179,7 +179,7 @@ class Transport:
         """Start listening. Call `reach` to set the peers to connect to. Raises PortTaken."""
         host, port = split_address(self._bind)
         try:
-            await self._listen(host, port)
+            await self._open_listeners(host, port)
         except OSError as error:
             if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
                 raise PortTaken(
@@ -194,19 +194,19 @@ class Transport:
             ) from error
         for listener in self._listeners:
             self._spawn_task(accept_connections(listener, self._counters.refusals, self._admit_connection))
-        self._spawn_task(self._keep_alive())
+        self._spawn_task(self._ping_and_drop_idle_peers())
 
     def reach(self, addresses: Mapping[str, str]) -> None:
         """Maintain connections to these peers. Existing connections to other peers stay open but are not reopened."""
         self._addresses = dict(addresses)
         for peer in sorted(self._addresses.keys() - self._dialing):
             self._dialing.add(peer)
-            self._spawn_task(self._dial(peer))
+            self._spawn_task(self._keep_peer_connected(peer))
 
     def _should_dial(self, name: str) -> bool:
         return name in self._addresses
 
-    async def _listen(self, host: str, port: int) -> None:
+    async def _open_listeners(self, host: str, port: int) -> None:
         address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         for family, kind, protocol, _, address in dict.fromkeys(address_infos):
             listener = socket.socket(family, kind, protocol)
@@ -257,13 +257,13 @@ class Transport:
         if link is None:
             return
         self._counters.frames_out += 1
-        self._counters.bytes_out += link.write(self._encode(message))
+        self._counters.bytes_out += link.write(self._encode_with_cache(message))
         if link.writer.transport.get_write_buffer_size() > self._outbound_bytes:
             self._counters.refusals["outbound_full"] += 1
             log.warning("event=link_closed peer=%s reason=outbound_full", peer)
             self._drop_connection(peer, link)
 
-    def _encode(self, message: Message) -> bytes:
+    def _encode_with_cache(self, message: Message) -> bytes:
         if not isinstance(message, AppendEntries) or not message.entries:
             return encode(message)
         # pysyncobj builds a separate message for each peer. Encode identical messages only once.
@@ -284,9 +284,9 @@ class Transport:
     def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
         task: asyncio.Task[None] | None = None
         connection = PendingConnection(origin, lambda: task is not None and task.cancel())
-        task = self._spawn_task(self._serve(client_socket, connection))
+        task = self._spawn_task(self._serve_incoming_connection(client_socket, connection))
 
-        def gone(_: asyncio.Task[None]) -> None:
+        def clean_up(_: asyncio.Task[None]) -> None:
             # A cancelled task references its traceback, which references this connection. Break the cycle so that the
             # TLS buffers are freed without the garbage collector, which rarely runs in a process with a large state.
             nonlocal task
@@ -295,13 +295,13 @@ class Transport:
             self._pending.remove(connection)
             client_socket.close()
 
-        task.add_done_callback(gone)
+        task.add_done_callback(clean_up)
         evicted = self._pending.add(connection)
         if evicted is not None:
             self._counters.refusals["too_many_strangers"] += 1
             evicted.close()
 
-    async def _serve(self, client_socket: socket.socket, pending: PendingConnection) -> None:
+    async def _serve_incoming_connection(self, client_socket: socket.socket, pending: PendingConnection) -> None:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
             transport, protocol = await create_server_transport(
@@ -313,7 +313,7 @@ class Transport:
             return
         await self._run_connection(protocol, transport, None, pending)
 
-    async def _dial(self, peer: str) -> None:
+    async def _keep_peer_connected(self, peer: str) -> None:
         wait_s = RETRY_MIN_S
         failures = 0
         while not self._stopping and peer in self._addresses:
@@ -327,7 +327,7 @@ class Transport:
             if address is None:
                 break
             if failures % 2:
-                address = self._elsewhere.get(peer, address)
+                address = self._fallback_addresses.get(peer, address)
             tls = self._security.client_tls() if self._security.client_tls else None
             try:
                 transport, protocol = await self._open(*split_address(address), tls)
@@ -430,7 +430,7 @@ class Transport:
             self._owner.disconnected(peer)
         link.writer.transport.abort()
 
-    async def _keep_alive(self) -> None:
+    async def _ping_and_drop_idle_peers(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             slept_at = loop.time()

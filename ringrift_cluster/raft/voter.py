@@ -108,7 +108,7 @@ class Voter:
         clock: Callable[[], float],
         rng: random.Random,
     ) -> None:
-        """Load the voter's state from disk. Raises JournalDamaged or MembersContradict.
+        """Load the voter's state from disk. Raises JournalDamaged or NodeIdMismatch.
 
         `clock` returns monotonic seconds and must be the clock that pysyncobj uses in this thread.
         """
@@ -175,7 +175,7 @@ class Voter:
         self._next_transfer_at = 0.0
         self._committed_at = 0.0
         #: The applied index at which the buffer's subscribers were last notified.
-        self._announced = self.raft.applied
+        self._notified_index = self.raft.applied
         #: Tasks waiting to run in a background thread.
         self.background: deque[BackgroundTask] = deque()
         #: The time of the last contact with the leader or, while this voter was leader, with a quorum.
@@ -240,13 +240,13 @@ class Voter:
         has_messages = bool(self._inbox)
         while self._inbox:
             peer, message = self._inbox.popleft()
-            self._receive(peer, message)
+            self._handle_inbox_message(peer, message)
         committed = has_messages and self.raft.role == LEADER and not self.journal.dirty
         if committed and not self._is_idle_leader(now):
             self.commit()
         self.reads.propose_read_barrier(now)
         if self.membership.admitted:
-            self._propose(now)
+            self._append_or_forward_proposals(now)
         self._batch = self.journal.take() if self.journal.dirty else None
         return committed
 
@@ -264,7 +264,7 @@ class Voter:
             and self.changes.running is None
         )
 
-    def _propose(self, now: float) -> None:
+    def _append_or_forward_proposals(self, now: float) -> None:
         raft, proposals = self.raft, self.proposals
         if raft.role == LEADER:
             idle, level = self.journal.last_index == raft.commit, self.machine.state.cluster.feature_level
@@ -316,11 +316,11 @@ class Voter:
             self.membership.find_cluster_id(raft.commit)
         compact_if_due(self, now)
         status.publish_status(self, now)
-        if self._announced != raft.applied:
-            self._announced = raft.applied
+        if self._notified_index != raft.applied:
+            self._notified_index = raft.applied
             self.buffer.wake()
 
-    def _receive(self, peer: str, message: Message | str) -> None:
+    def _handle_inbox_message(self, peer: str, message: Message | str) -> None:
         if message == _UP:
             self.connected_peers.add(peer)
             self.membership.connected(peer)

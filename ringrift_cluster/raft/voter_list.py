@@ -47,19 +47,19 @@ class ConfigurationHistory:
     """
 
     def __init__(self) -> None:
-        self._first = Configuration(0, ())
-        self._known: list[Configuration] = [self._first]
+        self._initial = Configuration(0, ())
+        self._configurations: list[Configuration] = [self._initial]
         #: Called when a different configuration takes effect.
         self.changed: Callable[[], None] = lambda: None
 
     @property
     def effective(self) -> Configuration:
         """The configuration in effect: the latest one in the log, whether or not it is committed."""
-        return self._known[-1]
+        return self._configurations[-1]
 
     def since(self, commit: int) -> list[Configuration]:
         """Return the last committed configuration and all later ones."""
-        configurations = self._known
+        configurations = self._configurations
         if configurations[-1].index <= commit:
             return configurations[-1:]
         first = max((position for position, c in enumerate(configurations) if c.index <= commit), default=0)
@@ -68,32 +68,32 @@ class ConfigurationHistory:
     def begin(self, initial_voters: tuple[VoterInfo, ...], base: Configuration) -> None:
         """Start from the snapshot's configuration, or from the initial voter list if the snapshot has none."""
         previous = self.effective
-        self._first = Configuration(0, initial_voters)
-        base = base if base.index else self._first
-        self._known = [base, *(c for c in self._known if c.index > base.index)]
+        self._initial = Configuration(0, initial_voters)
+        base = base if base.index else self._initial
+        self._configurations = [base, *(c for c in self._configurations if c.index > base.index)]
         self._notify_if_changed(previous)
 
     def restart(self, base: Configuration) -> None:
         """Reset the configurations after a snapshot has replaced the whole log."""
         previous = self.effective
-        self._known = [base if base.index else self._first]
+        self._configurations = [base if base.index else self._initial]
         self._notify_if_changed(previous)
 
     def added(self, index: int, data: bytes) -> None:
         """Record an appended configuration entry. Raises ValueError if the entry cannot be decoded."""
         previous = self.effective
-        self._known.append(decode_configuration(index, data))
+        self._configurations.append(decode_configuration(index, data))
         self._notify_if_changed(previous)
 
     def discard_from_index(self, index: int) -> None:
         """Discard the configurations at or above `index` after the log was truncated."""
         previous = self.effective
-        self._known = [c for c in self._known if c.index < index]
+        self._configurations = [c for c in self._configurations if c.index < index]
         self._notify_if_changed(previous)
 
     def discard_before_index(self, first: int) -> None:
         """Discard the configurations below `first` after log compaction, except for the latest of them."""
-        self._known = self.since(first - 1)
+        self._configurations = self.since(first - 1)
 
     def _notify_if_changed(self, previous: Configuration) -> None:
         if self.effective != previous:
@@ -121,7 +121,7 @@ def apply_configuration(voter: Voter) -> None:
 
 
 def apply_committed_configuration(voter: Voter) -> None:
-    """Update the peers once a configuration is committed. Raises Removed if this node is no longer a voter."""
+    """Update the peers once a configuration is committed. Raises VoterRemoved if this node is no longer a voter."""
     membership, commit = voter.membership, voter.raft.commit
     if voter.configured_to != commit and membership.configuration.index <= commit:
         voter.configured_to = commit

@@ -56,7 +56,7 @@ class RaftReplica:
         """Open the voter's files, start listening, and return the replica. This blocks for a few milliseconds.
 
         If the voter stops unexpectedly, `on_halt` is called with the reason on the consensus thread. Raises PortTaken,
-        DataDirLocked, MembersContradict or JournalDamaged, which are all subclasses of RaftError.
+        DataDirLocked, NodeIdMismatch or JournalDamaged, which are all subclasses of RaftError.
         """
         thread = ConsensusThread(config, on_halt)
         threading.Thread(target=thread.run, name=f"raft-{config.node_id}", daemon=True).start()
@@ -71,9 +71,9 @@ class RaftReplica:
         """Commit encoded commands in one entry, in order, and return a result for each. Raises ReplicaError."""
         if self._thread.overloaded:
             raise Busy("the consensus thread is overloaded; retry shortly")
-        return await self._ask(partial(self._voter.submit, commands, timeout_s))
+        return await self._run_on_consensus_thread(partial(self._voter.submit, commands, timeout_s))
 
-    async def _ask(self, operation: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
+    async def _run_on_consensus_thread(self, operation: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
         """Run an operation on the consensus thread, and return the value that it passes to its `done` callback.
 
         If that value is a ReplicaError, raise it. Raises Halted if the voter has stopped.
@@ -103,22 +103,26 @@ class RaftReplica:
         value: asyncio.Future[T] = loop.create_future()
         query_tasks: set[asyncio.Task[T]] = set()
 
-        def ended(task: asyncio.Task[T]) -> None:
+        def on_query_done(task: asyncio.Task[T]) -> None:
             query_tasks.discard(task)
             loop.call_soon_threadsafe(_copy_task_result, value, task)
 
-        def reader(done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError) -> None:
+        def start_query(
+            done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError
+        ) -> None:
             if isinstance(machine_or_error, ReplicaError):
                 done(machine_or_error)
                 return
             # Run the query in a task, so that its exceptions cannot stop the consensus thread.
             task = asyncio.get_running_loop().create_task(_run_query(query, machine_or_error.state))
             query_tasks.add(task)
-            task.add_done_callback(ended)
+            task.add_done_callback(on_query_done)
             done(self._voter.raft.applied)
 
         reads = self._voter.reads
-        index: int = await self._ask(lambda done: reads.submit(consistency, at_least, wait_s, partial(reader, done)))
+        index: int = await self._run_on_consensus_thread(
+            lambda done: reads.submit(consistency, at_least, wait_s, partial(start_query, done))
+        )
         return Read(await value, index)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
@@ -158,7 +162,9 @@ class RaftReplica:
     async def transfer_leadership(self, target: str | None = None) -> str:
         """Transfer leadership and return the new leader's node ID. Raises NoLeader if the transfer fails."""
         timeout_s = 4 * self._thread.config.timing.election_max_s
-        new_leader: str | None = await self._ask(partial(leadership_transfer.start, self._voter, target, timeout_s))
+        new_leader: str | None = await self._run_on_consensus_thread(
+            partial(leadership_transfer.start, self._voter, target, timeout_s)
+        )
         if new_leader is None or (target is not None and new_leader != target):
             leader = new_leader or self.status().leader_id or "none"
             raise NoLeader(f"the leadership transfer to {target or 'another voter'} failed (current leader: {leader})")
@@ -171,7 +177,9 @@ class RaftReplica:
 
         Raises ChangeRefused or NoLeader if nothing was changed, and may also raise OutcomeUnknown or Halted.
         """
-        return await self._ask(partial(membership_change.add, self._voter, voter, request, timeout_s))
+        return await self._run_on_consensus_thread(
+            partial(membership_change.add, self._voter, voter, request, timeout_s)
+        )
 
     async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
         """On the leader, remove the voter `name`.
@@ -185,12 +193,12 @@ class RaftReplica:
             raise NoLeader(
                 f"{name} has transferred leadership to {new_leader}; send the removal request to {new_leader}"
             )
-        return await self._ask(partial(membership_change.remove_voter, self._voter, name, request))
+        return await self._run_on_consensus_thread(partial(membership_change.remove_voter, self._voter, name, request))
 
     async def voter_states(self) -> list[VoterState]:
         """Return each voter's replication progress. Only the leader has complete data. Raises Halted."""
         voter = self._voter
-        return await self._ask(lambda done: done(membership_change.voter_replication_states(voter)))
+        return await self._run_on_consensus_thread(lambda done: done(membership_change.voter_replication_states(voter)))
 
     @property
     def log_id(self) -> str:
@@ -266,7 +274,7 @@ class RaftReplica:
 
         The file is retained for at least one minute after it was last requested. Raises Halted or Stale.
         """
-        return await self._ask(partial(snapshots.request_snapshot, self._voter, max_behind))
+        return await self._run_on_consensus_thread(partial(snapshots.request_snapshot, self._voter, max_behind))
 
 
 async def _run_query(query: Callable[[State], T], state: State) -> T:

@@ -23,7 +23,7 @@ RELAYED_CALLER = "ringrift.vouched"
 _QUEUE_SIZE = 2
 
 
-class IncompleteResponse(Exception):  # noqa: N818 - names a state of the world
+class IncompleteResponse(Exception):  # noqa: N818 - describes a condition
     """The application stopped before completing its response."""
 
 
@@ -56,7 +56,7 @@ class AsgiRequest:
             log.error("event=relayed_request_failed path=%s", self._request.path, exc_info=error)
 
     async def head(self) -> ResponseHead:
-        """Wait for the response status and media type. Raises AnswerBroken."""
+        """Wait for the response status and media type. Raises IncompleteResponse."""
         start = await self._messages.get()
         if start is None or start["type"] != "http.response.start":
             raise IncompleteResponse(f"the handler for {self._request.path} did not send a response")
@@ -64,7 +64,10 @@ class AsgiRequest:
         return ResponseHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
     async def pieces(self) -> AsyncGenerator[bytes, None]:
-        """Yield the body in chunks of bounded size, or an empty chunk after an idle interval. Raises AnswerBroken."""
+        """Yield the body in chunks of bounded size, or an empty chunk after an idle interval.
+
+        Raises IncompleteResponse.
+        """
         while True:
             try:
                 async with asyncio.timeout(KEEPALIVE_INTERVAL_S):

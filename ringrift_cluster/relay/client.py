@@ -139,7 +139,7 @@ class TunnelClient:
         )
 
     async def _serve_channel(self, voter: str) -> None:
-        """Serve one channel until another voter is preferred. Raises HTTPError, BrokenFrame or ChannelEnded."""
+        """Serve one channel until another voter is preferred. Raises HTTPError, BrokenFrame or ChannelClosed."""
         url, timeout = self._voters.url(voter), httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_S)
         headers = {"accept-encoding": "identity"}
         request = self._http.build_request(
@@ -182,7 +182,7 @@ class TunnelClient:
                 request, url, Problem("forbidden", f"{self._node} does not allow relayed requests to {request.path}")
             )
         else:
-            handler = self._respond(request, url)
+            handler = self._serve_relayed_request(request, url)
         task = asyncio.create_task(handler, name="relay-answer")
         self._response_tasks.add(task)
         task.add_done_callback(self._on_response_done)
@@ -192,11 +192,11 @@ class TunnelClient:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("event=relay_answer_failed", exc_info=error)
 
-    async def _respond(self, request: TunnelRequest, url: str) -> None:
+    async def _serve_relayed_request(self, request: TunnelRequest, url: str) -> None:
         """Send the response to the voter that sent the request, even if the channel has moved to another voter."""
         async with (
             AsgiRequest(self._app, request) as local_request,
-            aclosing(_response_frames(local_request)) as frames,
+            aclosing(_stream_response_frames(local_request)) as frames,
         ):
             await self._send_response_frames(request, url, frames)
 
@@ -225,8 +225,8 @@ class TunnelClient:
             log.info("event=relay_answer_unwanted path=%s status=%d", request.path, response.status_code)
 
 
-async def _response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
-    """Yield the frames of one response, with keepalives until its header is available. Raises AnswerBroken."""
+async def _stream_response_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
+    """Yield the frames of one response, with keepalives until its header is available. Raises IncompleteResponse."""
     head: ResponseHead | None = None
     while head is None:
         try:

@@ -1,7 +1,7 @@
 """The frame format of the reverse tunnel, and the allowlist of requests that it may carry.
 
     request      [length: 4 bytes, big-endian] [msgpack of TunnelRequest]
-    response     [length] [msgpack of AnswerHead], then [length] [body chunk] until the HTTP request ends
+    response     [length] [msgpack of ResponseHead], then [length] [body chunk] until the HTTP request ends
 
 A frame of length 0 is a keepalive, which shows that the sender is running but has nothing to send.
 """

@@ -76,7 +76,7 @@ class Channel:
 class RelayedResponse:
     """A streaming response from a follower, consisting of a header and body chunks.
 
-    An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoAnswer or
+    An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoResponse or
     BrokenFrame if the response is interrupted. The caller must call `leave`, whether or not it reads the whole body.
     """
 
@@ -163,7 +163,7 @@ class TunnelServer:
     async def ask(self, node: str, request: TunnelRequest) -> RelayedResponse:
         """Send a request to a node and wait for the response header.
 
-        Raises NoChannel or TunnelBusy if the request was not sent, or NoAnswer if the node did not respond.
+        Raises NoChannel or TunnelBusy if the request was not sent, or NoResponse if the node did not respond.
         """
         channel = self.channels.get(node)
         if channel is None or channel.closed:
@@ -211,7 +211,7 @@ class TunnelServer:
 
         Returns False if no caller is waiting for the response. `node` is the node that the sender's token belongs to,
         or empty if the token is valid for all nodes. `receive` returns the ASGI messages of the POST request that
-        carries the response. Raises NoAnswer or BrokenFrame.
+        carries the response. Raises NoResponse or BrokenFrame.
         """
         pending = self._pending.get(id)
         if pending is None or pending.begun.done() or (node and node != pending.node):
@@ -238,7 +238,7 @@ class TunnelServer:
 async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
-    Raises NoAnswer or BrokenFrame.
+    Raises NoResponse or BrokenFrame.
     """
     async for payload in chunks:
         if payload:
@@ -252,7 +252,7 @@ async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResp
 async def _read_payloads(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoAnswer or BrokenFrame."""
+    """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoResponse or BrokenFrame."""
     decoder = ChannelDecoder()
     while True:
         try:

@@ -120,7 +120,7 @@ class FollowerStateApplier:
     async def apply(self, received: ReceivedBatch, voter: str) -> None:
         """Apply a batch of entries received from a voter.
 
-        Raises VoterFailed, PositionRefused, or StateDiverged if the local state had to be discarded.
+        Raises VoterFailed, LogPositionRefused, or StateDiverged if the local state had to be discarded.
         """
         machine, source = self.require_state_machine(), received.batch.source
         if source.cluster_id != self.cluster_id:
@@ -151,7 +151,7 @@ class FollowerStateApplier:
             try:
                 machine.apply(frame.index, frame.term, frame.entry)
             except Halt as halt:
-                self._stop_at_entry(machine, str(halt))
+                self._stop_at_unappliable_entry(machine, str(halt))
                 return
             if machine.chain != frame.chain:
                 self._handle_divergence(frame.index, voter)
@@ -172,7 +172,7 @@ class FollowerStateApplier:
         self.drop_state()
         raise StateDiverged(f"the local state diverged from voter {voter} at entry {index}")
 
-    def _stop_at_entry(self, machine: StateMachine, reason: str) -> None:
+    def _stop_at_unappliable_entry(self, machine: StateMachine, reason: str) -> None:
         """Stop at an entry that cannot be applied. The state stays readable if the entry needs a newer release."""
         level = machine.state.cluster.feature_level
         if level > SUPPORTED_FEATURE_LEVEL:

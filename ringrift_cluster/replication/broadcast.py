@@ -42,10 +42,10 @@ class ChangeSignal:
     """Lets tasks of one event loop wait for a condition without polling."""
 
     def __init__(self) -> None:
-        self._wait_for_change = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def notify(self) -> None:
-        changed, self._wait_for_change = self._wait_for_change, asyncio.Event()
+        changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
     async def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
@@ -53,7 +53,7 @@ class ChangeSignal:
         try:
             async with asyncio.timeout(max(0.0, seconds)):
                 while not condition():
-                    await self._wait_for_change.wait()
+                    await self._changed.wait()
         except TimeoutError:
             return condition()
         return True
@@ -150,7 +150,7 @@ class LogBroadcaster:
         if self._broadcast_group:
             # Stop at the position of the broadcast group so that the follower can join the group.
             available = [entry for entry in available if entry.index <= self._index]
-        entries, index, chain = self._fill_message(available, stream.index, stream.chain)
+        entries, index, chain = self._select_entries_for_message(available, stream.index, stream.chain)
         stream.index, stream.chain = index, chain
         return self._encode_stream_message(status, entries, index, chain), bool(entries)
 
@@ -160,9 +160,9 @@ class LogBroadcaster:
             message, should_send = first, True
             while True:
                 if should_send:
-                    await send(_asgi_body_event(message))
+                    await send(_build_asgi_body_event(message))
                 # The empty write blocks until the follower has read most of the buffered data.
-                await send(_asgi_body_event(b""))
+                await send(_build_asgi_body_event(b""))
                 if self._should_close(stream):
                     return
                 message, should_send = self.next_message(stream)
@@ -265,7 +265,7 @@ class LogBroadcaster:
                 # Return all streams to catch-up mode, where each is handled according to its own position.
                 self._remove_all_streams()
                 return
-            entries, index, chain = self._fill_message(available, self._index, self._chain)
+            entries, index, chain = self._select_entries_for_message(available, self._index, self._chain)
             has_more = len(entries) < len(available) or len(available) == _MAX_ENTRIES_PER_READ
             if (
                 not entries
@@ -276,13 +276,13 @@ class LogBroadcaster:
             message = self._encode_stream_message(status, entries, index, chain)
             previous_index, self._index, self._chain, self._through = self._index, index, chain, status.applied
             self._written_s = self._clock()
-            elapsed_s += await self._write_to_all(message, previous_index)
+            elapsed_s += await self._write_to_broadcast_group(message, previous_index)
         self._pause_s = max(
             min(len(self._broadcast_group) * self._delay_per_follower_s, self._max_batch_delay_s),
             _PAUSE_FACTOR * elapsed_s,
         )
 
-    async def _write_to_all(self, message: bytes, previous_index: int) -> float:
+    async def _write_to_broadcast_group(self, message: bytes, previous_index: int) -> float:
         """Write a message to the group members that are at the previous index, and return the seconds spent."""
         index, chain = self._index, self._chain
         elapsed_s, started_s = 0.0, self._clock()
@@ -311,7 +311,7 @@ class LogBroadcaster:
 
     # Messages
 
-    def _fill_message(
+    def _select_entries_for_message(
         self, entries: Sequence[AppliedEntry], index: int, chain: bytes
     ) -> tuple[Sequence[AppliedEntry], int, bytes]:
         """Return as many entries as fit in one message, followed by the log index and digest after them."""
@@ -370,5 +370,5 @@ def _cluster_ids_match(cluster: str, local_cluster: str) -> bool:
     return not cluster or not local_cluster or cluster == local_cluster
 
 
-def _asgi_body_event(body: bytes) -> dict[str, Any]:
+def _build_asgi_body_event(body: bytes) -> dict[str, Any]:
     return {"type": "http.response.body", "body": body, "more_body": True}

@@ -1,7 +1,7 @@
 """`FollowerReplica`: a copy of the replicated state on a non-voting node. It is built from two components:
 
-VoterClient   chooses a voter, streams the Raft log from it, and sends commands to it
-Applier       applies the entries, verifies the state digest after each, and maintains a snapshot file
+VoterClient            chooses a voter, streams the Raft log from it, and sends commands to it
+FollowerStateApplier   applies the entries, verifies the state digest after each, and maintains a snapshot file
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class FollowerReplica:
             stored, machine = loaded
             self.applier.restore(machine, stored.cluster_id)
             self._needs_snapshot = False
-            self._update_voters()
+            self._update_voter_addresses()
             log.info("event=resumed index=%d cluster=%s", stored.index, stored.cluster_id)
 
     async def _replicate(self) -> None:
@@ -119,7 +119,7 @@ class FollowerReplica:
                     applier.drop_state()
                 if self._snapshot_untried:
                     # The voter no longer has the entries that follow its own snapshot. Wait, then try another voter.
-                    await self._back_off(str(rejection))
+                    await self._switch_voter_and_back_off(str(rejection))
             except StateDiverged:
                 self._needs_snapshot = True
                 # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
@@ -128,15 +128,15 @@ class FollowerReplica:
                 log.log(logging.INFO if NODE_LEFT in str(error) else logging.ERROR, "event=shut_out reason=%s", error)
                 applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
             except VoterWithoutLeader as error:
-                await self._back_off(str(error))
+                await self._switch_voter_and_back_off(str(error))
             except (VoterFailed, SnapshotDamaged) as error:
                 self.voters.source = ""
-                await self._back_off(str(error))
+                await self._switch_voter_and_back_off(str(error))
             except OSError as error:
                 folder = applier.snapshot.path.parent
-                await self._back_off(f"cannot write to {folder}: {diagnose_error(folder, error)}")
+                await self._switch_voter_and_back_off(f"cannot write to {folder}: {diagnose_error(folder, error)}")
 
-    async def _back_off(self, reason: str) -> None:
+    async def _switch_voter_and_back_off(self, reason: str) -> None:
         """Switch to the next voter and wait for a delay that increases with the number of consecutive failures."""
         self.last_error = reason
         previous_voter = self.voters.current
@@ -161,7 +161,7 @@ class FollowerReplica:
             log.warning("event=cluster_changed before=%s now=%s", applier.cluster_id, stored.cluster_id)
         applier.restore(machine, stored.cluster_id)
         self._needs_snapshot = False
-        self._update_voters()
+        self._update_voter_addresses()
         log.info("event=bootstrapped index=%d voter=%s", stored.index, self.voters.current)
 
     async def _apply_entry_stream(self) -> None:
@@ -176,7 +176,7 @@ class FollowerReplica:
                     return
                 self.voters.source = voter
                 self._snapshot_untried = False
-                self._update_voters()
+                self._update_voter_addresses()
                 age_ms = received.batch.source.contact_age_ms
                 if age_ms > config.leave_after_s * 1000:
                     duration = "since it started" if age_ms >= NEVER_MS else f"for {age_ms / 1000:.0f} s"
@@ -187,7 +187,7 @@ class FollowerReplica:
                 if self.voters.current != voter:
                     return  # The voter was removed from the cluster's voters.
 
-    def _update_voters(self) -> None:
+    def _update_voter_addresses(self) -> None:
         local_node_id = self.config.node_id
         urls = voter_urls_from_state(self.applier.require_state_machine().state)
         self.voters.update_addresses({name: url for name, url in urls.items() if name != local_node_id})
@@ -202,15 +202,17 @@ class FollowerReplica:
 
         Raises Stale or Halted.
         """
-        return await self._on_own_loop(lambda: self.applier.ensure_snapshot_file(max_behind, self.status().voters))
+        return await self._run_on_replica_loop(
+            lambda: self.applier.ensure_snapshot_file(max_behind, self.status().voters)
+        )
 
     # Implementation of `Replica`
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         """Commit commands through a voter and wait until they are also applied locally. Raises ReplicaError."""
-        return await self._on_own_loop(lambda: self._propose(commands, timeout_s))
+        return await self._run_on_replica_loop(lambda: self._propose_and_wait_until_applied(commands, timeout_s))
 
-    async def _propose(self, commands: Sequence[bytes], timeout_s: float) -> Proposed:
+    async def _propose_and_wait_until_applied(self, commands: Sequence[bytes], timeout_s: float) -> Proposed:
         applier = self.applier
         if applier.halted is not None:
             raise rp.Halted(applier.halted)
@@ -232,9 +234,9 @@ class FollowerReplica:
         wait_s: float = 0.0,
     ) -> Read[T]:
         """Run a short, side-effect-free query on the applied state. Raises Stale, NoLeader, Busy or Halted."""
-        return await self._on_own_loop(lambda: self._read(query, consistency, at_least, wait_s))
+        return await self._run_on_replica_loop(lambda: self._read_when_consistent(query, consistency, at_least, wait_s))
 
-    async def _read(
+    async def _read_when_consistent(
         self, query: Callable[[State], T], consistency: Consistency, at_least: int, wait_s: float
     ) -> Read[T]:
         applier = self.applier
@@ -269,7 +271,9 @@ class FollowerReplica:
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""
-        await self._on_own_loop(lambda: self.applier.wait_until(lambda: self.applier.applied >= index, timeout_s))
+        await self._run_on_replica_loop(
+            lambda: self.applier.wait_until(lambda: self.applier.applied >= index, timeout_s)
+        )
         return self.applier.applied
 
     def metrics(self) -> dict[str, float]:
@@ -283,7 +287,7 @@ class FollowerReplica:
         so their leases must expire. A follower that is only read-only keeps sending heartbeats so that its running jobs
         are not lost. Also raises ReplicaError or Refused.
         """
-        return await self._on_own_loop(lambda: self._record_heartbeat(beat, timeout_s))
+        return await self._run_on_replica_loop(lambda: self._record_heartbeat(beat, timeout_s))
 
     async def _record_heartbeat(self, beat: Beat, timeout_s: float) -> int:
         stop_reason = self.applier.halted or self.applier.frozen
@@ -293,7 +297,7 @@ class FollowerReplica:
 
     async def transfer_leadership(self, target: str | None = None) -> str:
         """Ask the voters to transfer leadership. Raises NoLeader."""
-        return await self._on_own_loop(lambda: self.voters.transfer_leadership(target))
+        return await self._run_on_replica_loop(lambda: self.voters.transfer_leadership(target))
 
     async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> rp.Configuration:
         raise rp.NoLeader("only the leader can add or remove voters")
@@ -345,9 +349,9 @@ class FollowerReplica:
 
     async def stop(self) -> None:
         """Stop replicating and save the applied state for the next start."""
-        await self._on_own_loop(self._stop)
+        await self._run_on_replica_loop(self._stop_and_save_snapshot)
 
-    async def _stop(self) -> None:
+    async def _stop_and_save_snapshot(self) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -356,7 +360,7 @@ class FollowerReplica:
             await applier.snapshot.save(applier.machine, applier.cluster_id, self.status().voters)
         applier.halt(applier.halted or f"{self.config.node_id} was stopped")
 
-    async def _on_own_loop(self, make_coroutine: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _run_on_replica_loop(self, make_coroutine: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the event loop that owns the state, regardless of the caller's event loop."""
         loop = self._loop
         if loop is None or loop is asyncio.get_running_loop():

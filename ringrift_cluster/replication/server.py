@@ -63,22 +63,22 @@ class ReplicationApp:
         if scope["type"] != "http":
             return
         try:
-            response = await self._dispatch(scope)
+            response = await self._route_request(scope)
         except (Problem, rp.ReplicaError) as error:
-            response = _error_response(as_problem(error))
+            response = _build_error_response(as_problem(error))
         await response(scope, receive, send)
 
-    async def _dispatch(self, scope: Any) -> Response:
+    async def _route_request(self, scope: Any) -> Response:
         method, path = scope["method"], scope["path"]
         match (method, path.rsplit("/", 1)[-1]):
             case ("GET" | "HEAD", "snapshot"):
-                return await self._snapshot_response(scope)
+                return await self._build_snapshot_response(scope)
             case ("GET", "backup"):
                 # A linearizable read ensures that the backup includes every write acknowledged before this request.
                 await self._source.read(lambda state: None, consistency=rp.Consistency.LINEARIZABLE)
-                return await self._snapshot_response(scope, max_behind=0)
+                return await self._build_snapshot_response(scope, max_behind=0)
             case ("GET", "entries"):
-                return self._entries_response(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
+                return self._build_entries_response(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
             case (_, "snapshot" | "entries" | "backup"):
                 allow = "GET, HEAD" if path.endswith("/snapshot") else "GET"
                 raise Problem("method_not_allowed", f"method {method} is not allowed for this path", {"allow": allow})
@@ -90,7 +90,7 @@ class ReplicationApp:
 
     # Snapshot
 
-    async def _snapshot_response(self, scope: Any, max_behind: int = 5_000) -> Response:
+    async def _build_snapshot_response(self, scope: Any, max_behind: int = 5_000) -> Response:
         if not self._source.status().cluster_id:
             # A snapshot includes the cluster ID, which is assigned by the first leader.
             raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
@@ -114,7 +114,7 @@ class ReplicationApp:
 
     # Entries
 
-    def _entries_response(self, query: Mapping[str, str], scope: Any) -> Response:
+    def _build_entries_response(self, query: Mapping[str, str], scope: Any) -> Response:
         """Return the entry stream. Build the first message up front so that errors can still set the HTTP status."""
         seconds = _parse_number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
         after = _parse_integer(query.get("after"), "after", 2**62)
@@ -191,6 +191,6 @@ def _parse_chain_digest(text: str) -> bytes:
     return chain
 
 
-def _error_response(problem: Problem) -> Response:
+def _build_error_response(problem: Problem) -> Response:
     body, status = msgspec.json.encode(problem_document(problem)), ERROR_KINDS[problem.code].status
     return Response(body, status, headers=problem_headers(problem), media_type=MEDIA_TYPE)

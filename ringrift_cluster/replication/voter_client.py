@@ -62,7 +62,7 @@ class VoterClient(VoterConnection):
     ) -> AsyncGenerator[ReceivedBatch, None]:
         """Yield the current voter's entries after a log position for `seconds`. Close the generator to stop early.
 
-        Raises VoterFailed (including when the voter closes the stream early), PositionRefused or TokenEnded.
+        Raises VoterFailed (including when the voter closes the stream early), LogPositionRefused or TokenNoLongerValid.
         """
         voter = self.current
         params: dict[str, str | int | float] = {
@@ -85,7 +85,7 @@ class VoterClient(VoterConnection):
                     problem = await _read_error_response(response)
                     if response.status_code == 409:
                         raise LogPositionRefused(problem.code, problem.detail)
-                    raise _replication_request_error(voter, response.status_code, problem)
+                    raise _build_request_error(voter, response.status_code, problem)
                 async with aclosing(self._read_batches(response, voter, requested_at)) as batches:
                     async for received in batches:
                         yield received
@@ -124,7 +124,7 @@ class VoterClient(VoterConnection):
     async def download_snapshot(self, target: Path) -> None:
         """Download the current voter's snapshot to a file, resuming after connection failures.
 
-        This method does not verify the content. Raises VoterFailed, TokenEnded or OSError.
+        This method does not verify the content. Raises VoterFailed, TokenNoLongerValid or OSError.
         """
         voter, etag = self.current, ""
 
@@ -137,7 +137,7 @@ class VoterClient(VoterConnection):
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:
                     if response.status_code not in (200, 206):
                         problem = await _read_error_response(response)
-                        raise _replication_request_error(voter, response.status_code, problem)
+                        raise _build_request_error(voter, response.status_code, problem)
                     etag = response.headers.get("etag", "")
                     yield response_stream(response, offset)
             except httpx.HTTPError as error:
@@ -151,7 +151,7 @@ class VoterClient(VoterConnection):
             raise VoterFailed(f"failed to download the snapshot from voter {voter} ({error})") from error
 
 
-def _replication_request_error(voter: str, status: int, problem: ProblemDocument) -> VoterFailed | TokenNoLongerValid:
+def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> VoterFailed | TokenNoLongerValid:
     """Return the exception for a rejected stream or snapshot request.
 
     Only an expired or revoked token is fatal. After any other error, another voter may accept the request.

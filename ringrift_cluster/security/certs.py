@@ -78,16 +78,16 @@ def make_authority(name: str, now: dt.datetime, days: int) -> KeyPair:
     """Create a CA that can sign node certificates but not intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    return _encode_key_pair(_authority_builder(subject, key, now, days).sign(key, hashes.SHA256()), key)
+    return _encode_key_pair(_make_ca_certificate_builder(subject, key, now, days).sign(key, hashes.SHA256()), key)
 
 
-def _authority_builder(
+def _make_ca_certificate_builder(
     subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: dt.datetime, days: int
 ) -> x509.CertificateBuilder:
     return (
-        _certificate_builder(subject, subject, key, now, days)
+        _make_certificate_builder(subject, subject, key, now, days)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage_extension(signs_certificates=True), critical=True)
+        .add_extension(_build_key_usage_extension(signs_certificates=True), critical=True)
     )
 
 
@@ -100,9 +100,9 @@ def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.dat
     days = (issuer.not_valid_after_utc - now).days
     # X.509 does not restrict a name type that has no constraint, so `LOOPBACK_HOSTS` ensures that both DNS names and
     # IPs are listed.
-    allowed = [_name_constraint(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
+    allowed = [_build_name_constraint(host) for host in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))]
     cert = (
-        _authority_builder(issuer.subject, signer, now, days)
+        _make_ca_certificate_builder(issuer.subject, signer, now, days)
         .add_extension(x509.NameConstraints(permitted_subtrees=allowed, excluded_subtrees=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .sign(signer, hashes.SHA256())
@@ -117,13 +117,15 @@ def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[
     """
     for extension in _load_certificate(browser_authority).extensions:
         if isinstance(extension.value, x509.NameConstraints):
-            return [host for host in hosts if _name_constraint(host) not in (extension.value.permitted_subtrees or ())]
+            return [
+                host for host in hosts if _build_name_constraint(host) not in (extension.value.permitted_subtrees or ())
+            ]
     return []
 
 
-def _name_constraint(host: str) -> x509.GeneralName:
+def _build_name_constraint(host: str) -> x509.GeneralName:
     """Return a name constraint that permits a single IP address, or a host name and its subdomains."""
-    name = _host_alt_name(host.removeprefix("*."))
+    name = _build_subject_alt_name(host.removeprefix("*."))
     return x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
 
 
@@ -134,13 +136,13 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
     uri = (_VOTER if voter else _NODE) + quote(node_id, safe="")
     names = [
         x509.UniformResourceIdentifier(uri),
-        *(_host_alt_name(h) for h in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))),
+        *(_build_subject_alt_name(h) for h in dict.fromkeys((*hosts, *LOOPBACK_HOSTS))),
     ]
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node_id[:64])])
     cert = (
-        _certificate_builder(subject, issuer.subject, key, now, days)
+        _make_certificate_builder(subject, issuer.subject, key, now, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage_extension(signs_certificates=False), critical=True)
+        .add_extension(_build_key_usage_extension(signs_certificates=False), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
         )
@@ -202,12 +204,12 @@ def certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) -> st
     if now < certificate.not_valid_before_utc:
         return f"it is not valid until {certificate.not_valid_before_utc.isoformat()}; check this machine's clock"
     signers = [*x509.load_pem_x509_certificates(authorities), *x509.load_pem_x509_certificates(cert)[1:]]
-    if any(_signed_by(certificate, signer) for signer in signers):
+    if any(_is_signed_by(certificate, signer) for signer in signers):
         return ""
     return f"it is not signed by a trusted CA (its issuer is {certificate.issuer.rfc4514_string()})"
 
 
-def _signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
+def _is_signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
     try:
         cert.verify_directly_issued_by(signer)
     except (ValueError, TypeError, InvalidSignature):
@@ -215,7 +217,7 @@ def _signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
     return True
 
 
-def _certificate_builder(
+def _make_certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now: dt.datetime, days: int
 ) -> x509.CertificateBuilder:
     return (
@@ -230,7 +232,7 @@ def _certificate_builder(
     )
 
 
-def _key_usage_extension(*, signs_certificates: bool) -> x509.KeyUsage:
+def _build_key_usage_extension(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs_certificates,
         content_commitment=False,
@@ -244,7 +246,7 @@ def _key_usage_extension(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _host_alt_name(host: str) -> x509.GeneralName:
+def _build_subject_alt_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
@@ -352,7 +354,7 @@ def read_revocations(text: bytes, authorities: bytes) -> RevocationLists:
     for block in blocks:
         try:
             crl = x509.load_pem_x509_crl(block)
-            signer = next((authority for authority in trusted if _crl_signed_by(crl, authority)), None)
+            signer = next((authority for authority in trusted if _is_crl_signed_by(crl, authority)), None)
             if signer is None:
                 continue
             certificates.update((crl.issuer.rfc4514_string(), f"{entry.serial_number:x}") for entry in crl)
@@ -373,8 +375,9 @@ def empty_revocations(authorities: bytes) -> RevocationLists:
 def revoke_certificates(
     authority: KeyPair, before: bytes | None, serials: Collection[int], reason: RevocationReason, now: dt.datetime
 ) -> bytes:
-    """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `revoked_serial_numbers`. Raises
-    CertificateError.
+    """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `serials`.
+
+    Raises CertificateError.
     """
     issuer, signer = load_authority(authority)
     entries: dict[int, x509.RevokedCertificate] = {}
@@ -384,7 +387,7 @@ def revoke_certificates(
             previous_crl = x509.load_pem_x509_crl(before)
         except ValueError as error:
             raise CertificateError("the file does not contain a certificate revocation list") from error
-        if not _crl_signed_by(previous_crl, issuer):
+        if not _is_crl_signed_by(previous_crl, issuer):
             raise CertificateError("the revocation list was not signed by this CA")
         number = _crl_number(previous_crl)
         entries = {entry.serial_number: entry for entry in previous_crl}
@@ -415,7 +418,7 @@ def revoked_serial_numbers(text: bytes) -> frozenset[int]:
         raise CertificateError("the file does not contain a certificate revocation list") from error
 
 
-def _crl_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
+def _is_crl_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
     key = signer.public_key()
     return crl.issuer == signer.subject and crl.is_signature_valid(key)  # type: ignore[arg-type]
 

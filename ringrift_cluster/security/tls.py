@@ -65,7 +65,7 @@ class _SharedRevocations:
 class _RevocationCheck:
     """A mixin for SSLObject and SSLSocket that fails the connection if the remote certificate is revoked."""
 
-    _seen: certs.RevocationLists | None = None
+    _checked_revocations: certs.RevocationLists | None = None
 
     def do_handshake(self, *args: Any) -> None:
         super().do_handshake(*args)  # type: ignore[misc]
@@ -73,26 +73,26 @@ class _RevocationCheck:
             raise ssl.SSLCertVerificationError("the remote certificate is revoked")
 
     def read(self, *args: Any) -> Any:
-        self._check()
+        self._raise_if_revoked()
         return super().read(*args)  # type: ignore[misc]
 
     def write(self, data: Any) -> int:
-        self._check()
+        self._raise_if_revoked()
         return super().write(data)  # type: ignore[misc, no-any-return]
 
     def _is_revoked(self) -> bool:
         """Return whether the remote certificate is revoked. The result is cached until the revocations change."""
         revocations: certs.RevocationLists = self.context.current.revocations  # type: ignore[attr-defined]
-        if revocations is self._seen:
+        if revocations is self._checked_revocations:
             return False
         peer_certificate = self.getpeercert(True)  # type: ignore[attr-defined]
         if peer_certificate and revocations.names(peer_certificate):
             return True
-        self._seen = revocations
+        self._checked_revocations = revocations
         return False
 
-    def _check(self) -> None:
-        if self._seen is not None and self._is_revoked():
+    def _raise_if_revoked(self) -> None:
+        if self._checked_revocations is not None and self._is_revoked():
             log.warning('event=tls_ended peer=%s reason="its certificate is revoked"', (peer_identity(self) or "?")[0])  # type: ignore[arg-type]
             raise _RevokedError("the remote certificate is revoked")
 
@@ -109,7 +109,7 @@ class _CheckedSSLSocket(_RevocationCheck, ssl.SSLSocket):
     """An SSLSocket with revocation checks, used by blocking clients. `recv` is covered because it calls `read`."""
 
     def send(self, *args: Any) -> int:
-        self._check()
+        self._raise_if_revoked()
         return super().send(*args)
 
 
@@ -119,7 +119,7 @@ class _RevocationCheckingContext(ssl.SSLContext):
     current: _SharedRevocations
 
     @classmethod
-    def made(cls, protocol: int, current: _SharedRevocations) -> _RevocationCheckingContext:
+    def create(cls, protocol: int, current: _SharedRevocations) -> _RevocationCheckingContext:
         context = cls(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.current = current
@@ -166,17 +166,17 @@ class NodeTlsContexts:
         self.http_client = ReloadableContext.over(_make_client_context(files.ca, self._current))
         self.http_server: ReloadableContext | None = None
         self.facts: CertificateInfo | None = None
-        self._links: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
-        self._seen = self._file_stat_signature()
-        self._refused = self._seen
+        self._raft_contexts: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
+        self._loaded_signature = self._file_stat_signature()
+        self._rejected_signature = self._loaded_signature
         #: The current problem with the TLS files, or empty.
         self._problem = ""
         if files.cert is not None:
-            self._links = self._make_raft_contexts()
+            self._raft_contexts = self._make_raft_contexts()
             self.facts = self._read_certificate_info()
             self.http_server = ReloadableContext.over(self._make_server_context())
             self._warn_if_expiring()
-        self._problem = self._revocation_problem()
+        self._problem = self._describe_revocation_problem()
 
     @property
     def warning_message(self) -> str:
@@ -189,13 +189,13 @@ class NodeTlsContexts:
 
     def raft_server_context(self) -> ssl.SSLContext:
         """Return the context for incoming connections from other voters."""
-        assert self._links is not None
-        return self._links[0]
+        assert self._raft_contexts is not None
+        return self._raft_contexts[0]
 
     def raft_client_context(self) -> ssl.SSLContext:
         """Return the context for outgoing connections to other voters."""
-        assert self._links is not None
-        return self._links[1]
+        assert self._raft_contexts is not None
+        return self._raft_contexts[1]
 
     def metrics(self) -> Mapping[str, float]:
         """Return metrics: the number of revoked certificates and the time until this node's certificate expires."""
@@ -209,7 +209,7 @@ class NodeTlsContexts:
         """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(RELOAD_INTERVAL_S)
-            if await asyncio.to_thread(self._file_stat_signature) != self._seen:
+            if await asyncio.to_thread(self._file_stat_signature) != self._loaded_signature:
                 self.refresh()
 
     def refresh(self) -> None:
@@ -231,17 +231,17 @@ class NodeTlsContexts:
                 links, certificate, server = None, None, None
         except TlsError as error:
             self._problem = f"{error}; the previously loaded files remain in use"
-            if signature != self._refused:
-                self._refused = signature
+            if signature != self._rejected_signature:
+                self._rejected_signature = signature
                 log.error("event=tls_not_renewed detail=%s", self._problem)
             return
         self.http_client.now = client
         if self.http_server is not None and server is not None:
             self.http_server.now = server
-        self._links, self.facts = links, certificate
+        self._raft_contexts, self.facts = links, certificate
         # Open connections check the new revocations at their next read or write.
         self._current.revocations = revocations
-        self._seen, self._problem = signature, self._revocation_problem()
+        self._loaded_signature, self._problem = signature, self._describe_revocation_problem()
         log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
         self._warn_if_expiring()
 
@@ -256,22 +256,22 @@ class NodeTlsContexts:
         return tuple(file_stats)
 
     def _make_raft_contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        server = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_SERVER, self._current)
-        client = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_CLIENT, self._current)
+        server = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_SERVER, self._current)
+        client = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_CLIENT, self._current)
         # Voters are identified by the URI in the certificate (see `peer_identity`), not by host name.
         client.check_hostname = False
         for context in (server, client):
             context.verify_mode = ssl.CERT_REQUIRED
             _load_ca(context, self.files.ca)
-            self._load(context)
+            self._load_certificate_and_key(context)
         return server, client
 
     def _make_server_context(self) -> ssl.SSLContext:
-        context = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_SERVER, self._current)
-        self._load(context)
+        context = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_SERVER, self._current)
+        self._load_certificate_and_key(context)
         return context
 
-    def _load(self, context: ssl.SSLContext) -> None:
+    def _load_certificate_and_key(self, context: ssl.SSLContext) -> None:
         cert, key = self.files.cert, self.files.key
         assert cert is not None
         try:
@@ -312,7 +312,7 @@ class NodeTlsContexts:
             raise TlsError(f"{cert} is for a different node or role than the certificate in use ({previous.node_id})")
         return certificate
 
-    def _revocation_problem(self) -> str:
+    def _describe_revocation_problem(self) -> str:
         """Return a non-fatal problem with the loaded files that replacing them would fix, or an empty string."""
         cert = self.files.cert
         if self._current.revocations.foreign:
@@ -349,7 +349,7 @@ def _untrusted_crl_message(ca: Path) -> str:
 
 
 def _make_client_context(ca: Path, current: _SharedRevocations) -> ssl.SSLContext:
-    context = _RevocationCheckingContext.made(ssl.PROTOCOL_TLS_CLIENT, current)
+    context = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_CLIENT, current)
     _load_ca(context, ca)
     return context
 

@@ -84,7 +84,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     capabilities = {result.capability for _, result in results if result.capability}
     if results and isinstance(probes.driver, LocalDriver):
         capabilities.update(await asyncio.to_thread(_query_compute_capabilities, usable))
-    return [*checks, *_evaluate_results(results, facts, sorted(capabilities))]
+    return [*checks, *_evaluate_torch_probes(results, facts, sorted(capabilities))]
 
 
 def _gpu_label(gpu: Gpu) -> str:
@@ -102,7 +102,7 @@ def _query_compute_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
     return []
 
 
-def _evaluate_results(
+def _evaluate_torch_probes(
     results: Sequence[tuple[Gpu, TorchProbeResult]], facts: PeerFacts, capabilities: Sequence[Capability]
 ) -> Iterator[DoctorCheck]:
     driver_cuda = _driver_cuda_version(facts)
