@@ -68,7 +68,7 @@ class Driver(Protocol):
     ) -> None:
         """Set up the job directory, inputs and checkpoint archive on the machine that runs the job.
 
-        This call may be cancelled. Raises NotInstalled and OSError.
+        This call may be cancelled. Raises ProgramNotInstalled and OSError.
         """
         ...
 
@@ -77,7 +77,7 @@ class Driver(Protocol):
     ) -> ProcessIdentity:
         """Start the shim. `secrets` are environment variables for the job that must never be written to a file.
 
-        Raises NotInstalled and OSError, in which case no process is left running.
+        Raises ProgramNotInstalled and OSError, in which case no process is left running.
         """
         ...
 
@@ -136,7 +136,7 @@ class Driver(Protocol):
         ...
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
-        """Run the template's result command and return its output. This call blocks. Raises NoResult."""
+        """Run the template's result command and return its output. This call blocks. Raises NoUsableResult."""
         ...
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:

@@ -68,11 +68,11 @@ class LocalDriver:
     async def start(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
-        def begin() -> ProcessIdentity:
+        def check_and_start_shim() -> ProcessIdentity:
             process_control.require_program(order.argv, order.cwd, order.env)
             return shim_client.start(folder, order, lease_ends_at_s, self.boot_id, secrets)
 
-        return await run_in_thread_pool(self._starts, begin)
+        return await run_in_thread_pool(self._starts, check_and_start_shim)
 
     async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         if known.pid:

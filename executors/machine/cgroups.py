@@ -17,17 +17,17 @@ MEMBERSHIP = Path("/proc/self/cgroup")
 def usable_cores() -> int:
     """Return the number of cores that this process may use (at least 1), taking container limits into account."""
     core_count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return max(min([core_count, *(int(quota) for quota in _cpu_quotas())]), 1)
+    return max(min([core_count, *(int(quota) for quota in _read_cpu_quotas())]), 1)
 
 
 def usable_memory(machine_bytes: int) -> int:
     """Return the bytes of memory that this process may use on a machine that has `machine_bytes` in total."""
-    return min([machine_bytes, *_memory_limits()])
+    return min([machine_bytes, *_read_memory_limits()])
 
 
-def _cpu_quotas() -> Iterator[float]:
+def _read_cpu_quotas() -> Iterator[float]:
     """Yield the CPU quota, in cores, of each of this process's cgroups that sets a quota."""
-    for folder in _cgroup_directories("cpu"):
+    for folder in _list_cgroup_directories("cpu"):
         quota, _, period = _read_text(folder / "cpu.max").partition(" ")
         quota = quota or _read_text(folder / "cpu.cfs_quota_us")
         period = period or _read_text(folder / "cpu.cfs_period_us")
@@ -35,14 +35,14 @@ def _cpu_quotas() -> Iterator[float]:
             yield int(quota) / int(period)
 
 
-def _memory_limits() -> Iterator[int]:
-    for folder in _cgroup_directories("memory"):
+def _read_memory_limits() -> Iterator[int]:
+    for folder in _list_cgroup_directories("memory"):
         limit = _read_text(folder / "memory.max") or _read_text(folder / "memory.limit_in_bytes")
         if limit.isdecimal() and int(limit):
             yield int(limit)
 
 
-def _cgroup_directories(controller: str) -> Iterator[Path]:
+def _list_cgroup_directories(controller: str) -> Iterator[Path]:
     """Yield the directories of this process's cgroups and their ancestors.
 
     cgroup v1 has a separate hierarchy for each controller, while cgroup v2 has a single hierarchy.

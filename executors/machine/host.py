@@ -63,10 +63,10 @@ def boot_id() -> str:
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
-        return _sysctl("kern.bootsessionuuid") or f"boot-{psutil.boot_time():.0f}"
+        return _read_sysctl("kern.bootsessionuuid") or f"boot-{psutil.boot_time():.0f}"
 
 
-def _sysctl(name: str) -> str:
+def _read_sysctl(name: str) -> str:
     """Return a sysctl string value on macOS, or an empty string on other systems."""
     if platform.system() != "Darwin":
         return ""
@@ -115,7 +115,9 @@ def read_host_facts(data_dir: Path) -> HostFacts:
         cpu_cores=cgroups.usable_cores(),
         ram_bytes=ram_bytes,
         disk_bytes=shutil.disk_usage(data_dir).total,
-        metal=detect_apple_gpu(platform.system(), platform.machine(), _sysctl("machdep.cpu.brand_string"), ram_bytes),
+        metal=detect_apple_gpu(
+            platform.system(), platform.machine(), _read_sysctl("machdep.cpu.brand_string"), ram_bytes
+        ),
     )
 
 

@@ -29,7 +29,7 @@ class OwnerHours:
         """Parse a schedule. Raises ValueError with a user-facing message if it is invalid."""
         #: For each minute of the week, 1 if the cluster may use the machine.
         self._available = bytearray(WEEK)
-        for days, spans in _parse_entries(text):
+        for days, spans in _parse_schedule_entries(text):
             for day in days or range(7):
                 for begin, end in spans or [(0, 0)]:
                     for minute in range(begin, begin + ((end - begin) % DAY or DAY)):
@@ -38,9 +38,9 @@ class OwnerHours:
     def notice(self, now: datetime) -> str:
         """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
         minute = _minute_of_week(now)
-        return (
-            "" if self._available[minute] else f"{OWNER_HOURS_PREFIX} until {self._next_availability_change(minute, 1)}"
-        )
+        if self._available[minute]:
+            return ""
+        return f"{OWNER_HOURS_PREFIX} until {self._format_next_availability_change(minute, 1)}"
 
     def refusal(self, now: datetime) -> str:
         """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
@@ -49,18 +49,18 @@ class OwnerHours:
         minute = _minute_of_week(now)
         closes_soon = any(not self._available[(minute + n) % WEEK] for n in range(CLOSING_MINUTES))
         closing_message = (
-            f"{OWNER_HOURS_PREFIX} from {self._next_availability_change(minute, 0)} on, "
+            f"{OWNER_HOURS_PREFIX} from {self._format_next_availability_change(minute, 0)} on, "
             "so no new jobs start shortly before that time"
         )
         return self.notice(now) or (closing_message if closes_soon else "")
 
-    def _next_availability_change(self, minute: int, given: int) -> str:
-        """Return the next day and time at which the machine's availability equals `given`."""
-        change_minute = (self._available[minute:] + self._available).find(given) + minute
+    def _format_next_availability_change(self, minute: int, availability: int) -> str:
+        """Return the next day and time at which the machine becomes available (1) or unavailable (0)."""
+        change_minute = (self._available[minute:] + self._available).find(availability) + minute
         return f"{DAYS[change_minute // DAY % 7][:3].title()} {change_minute // 60 % 24:02}:{change_minute % 60:02}"
 
 
-def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
+def _parse_schedule_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
     """Parse a schedule into (days, time ranges) pairs. No days means every day, and no ranges means the whole day."""
     entries: list[tuple[list[int], list[tuple[int, int]]]] = []
     for clause in filter(None, (part.strip(" ,") for part in _normalize_schedule_text(text).split(";"))):
@@ -68,11 +68,12 @@ def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
         spans: list[tuple[int, int]] = []
         entries.append((days, spans))
         saw_comma = False
-        for part, after_comma in _tokenize(clause):
+        for part, after_comma in _tokenize_schedule(clause):
             saw_comma |= after_comma
             if part.re is _DAYS:
                 if spans:
-                    entries.append((days := [], spans := []))
+                    days, spans = [], []
+                    entries.append((days, spans))
                     saw_comma = False
                 days += _parse_days(part[1], part[2])
                 continue
@@ -81,7 +82,7 @@ def _parse_entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
                     f"ambiguous comma before {part[0]}; remove the comma to apply this time range to all preceding "
                     "days, or replace it with a semicolon to apply the range to every day"
                 )
-            spans.append((_minute_of_day(*part.group(1, 2, 3)), _minute_of_day(*part.group(4, 5, 6))))
+            spans.append((_parse_minute_of_day(*part.group(1, 2, 3)), _parse_minute_of_day(*part.group(4, 5, 6))))
     if not entries:
         raise ValueError(f"no hours are specified; {EXAMPLES}")
     return entries
@@ -94,7 +95,7 @@ def _normalize_schedule_text(text: str) -> str:
     return text
 
 
-def _tokenize(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
+def _tokenize_schedule(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
     """Yield each day or time range in a text, and whether a comma precedes it."""
     while rest:
         after_comma = rest[0] == ","
@@ -121,12 +122,16 @@ def _parse_day(name: str) -> int:
     return matches[0]
 
 
-def _minute_of_day(hour: str, minute: str | None, am_pm: str | None) -> int:
+def _parse_minute_of_day(hour: str, minute: str | None, am_pm: str | None) -> int:
     """Convert a time of day to minutes since midnight."""
-    h, m = int(hour), int(minute or 0)
-    if m > 59 or h * 60 + m > DAY or (am_pm and not 1 <= h <= 12):
-        raise ValueError(f"invalid time of day {hour}:{m:02}{am_pm or ''}")
-    return (h % 12 + 12 * (am_pm == "pm") if am_pm else h) * 60 + m
+    hours, minutes = int(hour), int(minute or 0)
+    if minutes > 59 or hours * 60 + minutes > DAY or (am_pm and not 1 <= hours <= 12):
+        raise ValueError(f"invalid time of day {hour}:{minutes:02}{am_pm or ''}")
+    if am_pm:
+        hours %= 12
+    if am_pm == "pm":
+        hours += 12
+    return hours * 60 + minutes
 
 
 def _minute_of_week(now: datetime) -> int:

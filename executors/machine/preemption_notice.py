@@ -132,7 +132,7 @@ class PreemptionNoticePoller:
         except OSError as error:
             log.warning("event=notice_not_read file=%s error=%s", self._file, error)
             return ""
-        return _first_line(text) or str(self._file)
+        return _extract_first_line(text) or str(self._file)
 
     async def _poll_command(self) -> str:
         if not self._command:
@@ -169,7 +169,7 @@ class PreemptionNoticePoller:
             return ""
         text = notice.decode(errors="replace")
         self.left_s = _seconds_until_preemption(_decode_json(text), datetime.now(UTC))
-        return _first_line(text) or name
+        return _extract_first_line(text) or name
 
     async def _poll_url(self) -> str:
         if not self._url:
@@ -188,10 +188,12 @@ class PreemptionNoticePoller:
                         reason = f"received HTTP {response.status_code}"
             except TimeoutError:
                 reason = f"timed out after {URL_POLL_TIMEOUT_S:g} s"
+            except httpx.HTTPError as error:
+                reason = str(error) or type(error).__name__
             # httpx parses the URL during the request, and URL errors are not subclasses of HTTPError.
-            except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
+            except (httpx.InvalidURL, UnicodeError):
                 # Do not log the text of URL errors, because it quotes the URL, which may contain a password or key.
-                reason = str(error) or type(error).__name__ if isinstance(error, httpx.HTTPError) else "invalid URL"
+                reason = "invalid URL"
         self._record_query_error("url", _redact_url(self._url), reason)
         return notice
 
@@ -212,7 +214,7 @@ class PreemptionNoticePoller:
 
     async def _parse_response(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
         """Return the notice contained in an HTTP response, or an empty string if the response has no notice."""
-        if _first_line(response.text).lower() in NO_NOTICE:
+        if _extract_first_line(response.text).lower() in NO_NOTICE:
             return ""
         body = _decode_json(response.text)
         if isinstance(body, dict) and isinstance(body.get("Events"), list):
@@ -225,7 +227,7 @@ class PreemptionNoticePoller:
         self.left_s = _seconds_until_preemption(body, datetime.now(UTC))
         if "metadata-flavor" in response.headers and self._notice_period_s is None:
             self._notice_period_s = GOOGLE_NOTICE_PERIOD_S
-        return _first_line(response.text)
+        return _extract_first_line(response.text)
 
     async def _parse_azure_events(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
         """Return the notice from Azure's removal events, skipping events that concern other machines in the group."""
@@ -243,7 +245,7 @@ class PreemptionNoticePoller:
                 or own_name in (str(machine).lower() for machine in machines)
             ):
                 self.left_s = _seconds_until_preemption(event, datetime.now(UTC))
-                return _first_line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
+                return _extract_first_line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
         return ""
 
 
@@ -282,7 +284,7 @@ def _seconds_until_preemption(notice: Any, now: datetime) -> float | None:
         return None
 
 
-def _first_line(text: str) -> str:
+def _extract_first_line(text: str) -> str:
     """Return the first line of a text, truncated and without unprintable characters."""
     first = text.strip().partition("\n")[0]
     return "".join(c for c in first if c.isprintable())[:MAX_NOTICE_CHARS]

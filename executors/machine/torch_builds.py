@@ -122,16 +122,6 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
     )
 
 
-def torch_install_advice(
-    driver_cuda: str, capabilities: Iterable[Capability] = (), python: str = sys.executable
-) -> str:
-    """Return the recommended fix for an interpreter whose torch build cannot use this machine's GPUs."""
-    try:
-        return f"run `{choose_build(driver_cuda, capabilities).install_command(python)}`"
-    except NoTorchBuildError as error:
-        return str(error)
-
-
 def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capability]]:
     """Query `nvidia-smi` for the CUDA version and compute capabilities. Raises DriverQueryError.
 
@@ -149,8 +139,9 @@ def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capabili
     except FileNotFoundError:
         return "", []
     names = [name.strip() for name in (visible_devices or "").split(",") if name.strip()]
+    visible_rows = [row for row in rows if any(name == row[0] or row[1].startswith(name) for name in names)]
     # MIG instances are not listed by name. If no name matches, consider all GPUs.
-    rows = [row for row in rows if any(name == row[0] or row[1].startswith(name) for name in names)] or rows
+    rows = visible_rows or rows
     driver = int(rows[0][2].partition(".")[0])
     cuda_major = max((cuda for cuda, minimum in MINIMUM_DRIVER.items() if driver >= minimum), default=11)
     matches = (re.fullmatch(r"(\d+)\.(\d+)", row[-1]) for row in rows if len(row) > 3)

@@ -91,7 +91,7 @@ def create_job_dir(
 ) -> str:
     """Create a job directory with private subdirectories, a copy of the source tree, and a checkpoint link.
 
-    Return the tree's Git commit, or "" if it is unknown. Raises NotInstalled and OSError.
+    Return the tree's Git commit, or "" if it is unknown. Raises ProgramNotInstalled and OSError.
     """
     (job_dir / "out").mkdir(parents=True)
     (job_dir / "inputs").mkdir()
@@ -105,7 +105,7 @@ def create_job_dir(
 
 
 def require_program(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
-    """Raise NotInstalled if the executable or its working directory does not exist on this machine."""
+    """Raise ProgramNotInstalled if the executable or its working directory does not exist on this machine."""
     if not Path(cwd).is_dir():
         raise ProgramNotInstalled(
             f"the working directory {cwd} does not exist on {platform.node()}; create it there", [cwd]
@@ -132,7 +132,7 @@ def start_shim(
         process = subprocess.Popen(
             [*SHIM, str(job_dir)],
             # SHIM_VARIABLE allows the shim to be found even if its PID was never recorded.
-            env={**_minimal_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
+            env={**_build_minimal_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -145,7 +145,7 @@ def start_shim(
     return ProcessIdentity(boot_id, process.pid, process_start_ticks(process.pid))
 
 
-def _minimal_environment() -> dict[str, str]:
+def _build_minimal_environment() -> dict[str, str]:
     """Return the minimal environment that Python needs, which excludes the node's secrets."""
     return {k: v for k, v in os.environ.items() if k in ("PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "HOME")}
 
@@ -279,13 +279,14 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     with log.open("wb") as stderr:
         process = subprocess.Popen(
             [*SHIM, str(job_dir), *argv],
-            env=_minimal_environment(),
+            env=_build_minimal_environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=stderr,
             start_new_session=True,
         )
-        output, timed_out = _read_output(process, time.monotonic() + within_s, max_bytes), process.poll() is None
+        output = _read_output(process, time.monotonic() + within_s, max_bytes)
+        timed_out = process.poll() is None
         if timed_out:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()

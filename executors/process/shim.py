@@ -218,7 +218,7 @@ class ShimWatchdog:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             os.close(self._held)
-            self._watch()
+            self._kill_job_if_shim_fails()
         finally:
             os._exit(0)
 
@@ -232,7 +232,7 @@ class ShimWatchdog:
         os.kill(self.pid, signal.SIGKILL)
         os.waitpid(self.pid, 0)
 
-    def _watch(self) -> None:
+    def _kill_job_if_shim_fails(self) -> None:
         while True:
             # The shim kills the job at the start of the safety margin. The guard acts halfway through the margin.
             remaining_s = read_lease(self._job_dir, 0.0) - self._margin_s / 2 - seconds_since_boot()

@@ -9,8 +9,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 import msgspec
-from msgspec import Struct, convert
-from msgspec import ValidationError as Misshapen
+from msgspec import Struct, ValidationError, convert
 
 from executors.process import control as process_control
 from executors.process import shim
@@ -69,7 +68,7 @@ def read_exit_record(job_dir: Path) -> ExitRecord | None:
     record = shim.read_json_record(str(job_dir / "exit.json"))
     try:
         return convert(record, ExitRecord) if record is not None else None
-    except Misshapen:
+    except ValidationError:
         return None
 
 

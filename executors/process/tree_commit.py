@@ -26,19 +26,18 @@ def read_commit(tree: str, copy: Path) -> str:
 
     `copy` is a fresh copy of the tree. Git is run only if the copy or HEAD has changed since the previous call.
     """
-    git = next(
-        (directory / ".git" for directory in (Path(tree), *Path(tree).parents) if (directory / ".git").exists()), None
-    )
+    candidates = (directory / ".git" for directory in (Path(tree), *Path(tree).parents))
+    git = next((path for path in candidates if path.exists()), None)
     if git is None:
         return ""
     with _cache_lock:
-        fingerprint = _files_fingerprint(copy), _head_fingerprint(git)
+        fingerprint = _fingerprint_files(copy), _fingerprint_git_head(git)
         if tree not in _commit_cache or _commit_cache[tree][0] != fingerprint:
             _commit_cache[tree] = fingerprint, _query_git(tree)
         return _commit_cache[tree][1]
 
 
-def _files_fingerprint(copy: Path) -> int:
+def _fingerprint_files(copy: Path) -> int:
     """Return a checksum of the file names, sizes and modification times, all of which copying preserves."""
     entries = []
     for root, _, names in os.walk(copy):
@@ -49,7 +48,7 @@ def _files_fingerprint(copy: Path) -> int:
     return zlib.crc32(repr(sorted((root[len(str(copy)) :], *rest) for root, *rest in entries)).encode())
 
 
-def _head_fingerprint(git: Path) -> int:
+def _fingerprint_git_head(git: Path) -> int:
     """Return a checksum that changes when a different commit is checked out."""
     if git.is_file():  # In a linked worktree or a submodule, .git is a file that points to the Git directory.
         git = git.parent / git.read_text(errors="replace").partition(":")[2].strip()
@@ -86,20 +85,22 @@ def _query_git(tree: str) -> str:
     env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     env["GIT_OPTIONAL_LOCKS"] = "0"
 
-    def git(*arguments: str) -> str:
+    def run_git(*arguments: str) -> str:
         command = ["git", "-c", "safe.directory=*", *arguments]  # The tree may belong to another user.
         result = subprocess.run(command, cwd=tree, env=env, capture_output=True, timeout=GIT_TIMEOUT_S, check=True)
         return os.fsdecode(result.stdout)
 
     try:
-        lines = git("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", ".").splitlines()
-        changed = any(map(_is_change, lines)) or bool(hidden_changes(git, Path(tree)))
+        lines = run_git("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", ".").splitlines()
+        changed = any(map(_is_local_change_line, lines)) or bool(hidden_changes(run_git, Path(tree)))
     except (OSError, subprocess.SubprocessError):
         return ""
     commit = next((line.split()[-1] for line in lines if line.startswith("# branch.oid ")), "")
-    return commit + DIRTY * changed if commit.isalnum() else ""
+    if not commit.isalnum():
+        return ""
+    return commit + DIRTY if changed else commit
 
 
-def _is_change(status_line: str) -> bool:
+def _is_local_change_line(status_line: str) -> bool:
     is_generated = status_line.startswith("? ") and Path(status_line[2:]).name in _GENERATED
     return not (status_line.startswith("#") or is_generated)

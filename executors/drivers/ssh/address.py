@@ -52,12 +52,12 @@ def parse_login(text: str, port: int = PORT) -> Login:
         raise ValueError(f"invalid SSH address {text!r}: {problem}; expected USER@ADDRESS:PORT")
     user, _, host_and_port = rest[0].removeprefix("ssh://").rstrip("/").rpartition("@")
     options: dict[str, str] = {}
-    for option, value in (
-        ("-l", user),
-        ("-p", str(port) if port != PORT else ""),
-        *map(_to_short_option, [*before, *after]),
-    ):
-        if value and options.setdefault(option, value) != value and option in _SINGLE_VALUE_OPTIONS:
+    explicit_port = str(port) if port != PORT else ""
+    for option, value in (("-l", user), ("-p", explicit_port), *map(_to_short_option, [*before, *after])):
+        if not value:
+            continue
+        first_value = options.setdefault(option, value)
+        if first_value != value and option in _SINGLE_VALUE_OPTIONS:
             raise ValueError(
                 f"{text!r} specifies two {_SINGLE_VALUE_OPTIONS[option]}, {options[option]} and {value}; "
                 "specify only one"

@@ -35,20 +35,30 @@ def load_key_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[C
 
     Raises ValueError and OSError.
     """
-    import asyncssh
-
-    for public_file in (path, f"{path}.pub") if in_agent else ():
-        with contextlib.suppress(OSError, ValueError):
-            public_data = asyncssh.read_public_key(public_file).public_data
-            if matching_keys := [key for key in in_agent if key.key_public_data == public_data]:
-                with contextlib.suppress(OSError, ValueError):
-                    matching_keys[0].set_certificate(asyncssh.read_certificate(f"{path}-cert.pub"))
-                return [*matching_keys]
+    if in_agent:
+        matching_keys = _find_key_in_agent(path, in_agent)
+        if matching_keys:
+            return [*matching_keys]
     data = path.read_bytes()
     if data.startswith(b"PuTTY-User-Key-File"):
         raise ValueError(f"{path} is a PuTTY key; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
     return [text_files.decode_text(data).encode() if text_files.has_byte_order_mark(data) else str(path)]
+
+
+def _find_key_in_agent(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[asyncssh.SSHKeyPair]:
+    """Return the SSH agent's keys that match a key file, with the file's certificate if it has one."""
+    import asyncssh
+
+    for public_file in (path, f"{path}.pub"):
+        with contextlib.suppress(OSError, ValueError):
+            public_data = asyncssh.read_public_key(public_file).public_data
+            matching_keys = [key for key in in_agent if key.key_public_data == public_data]
+            if matching_keys:
+                with contextlib.suppress(OSError, ValueError):
+                    matching_keys[0].set_certificate(asyncssh.read_certificate(f"{path}-cert.pub"))
+                return matching_keys
+    return []
 
 
 def ordered_keys(

@@ -81,17 +81,17 @@ def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -
         if len(rest) != 6 or not uuid or not is_valid_id(uuid):
             continue
         name, total, used, busy, temperature, driver = rest
-        dedicated_bytes = _int_or_zero(total) << 20
-        fault = (
-            ""
-            if dedicated_bytes or total in (*SHARED_MEMORY_VALUES, NO_PERMISSION_VALUE)
-            else f"lost: {total.strip('[]') or 'no memory'}"
-        )
+        dedicated_bytes = _parse_int_or_zero(total) << 20
+        fault = ""
+        if not dedicated_bytes and total not in (*SHARED_MEMORY_VALUES, NO_PERMISSION_VALUE):
+            fault = f"lost: {total.strip('[]') or 'no memory'}"
         total_bytes = dedicated_bytes or (machine_bytes if total in SHARED_MEMORY_VALUES else UNKNOWN_MEMORY_BYTES)
         gpus.append(Gpu(uuid=uuid, name=name[:256], memory_bytes=total_bytes, fault=fault[:256]))
         if not fault:
             utilization = int(busy) if busy.isdecimal() else None  # [N/A] must not count as idle
-            readings[uuid] = GpuReading(_int_or_zero(used) << 20, total_bytes, utilization, _int_or_zero(temperature))
+            readings[uuid] = GpuReading(
+                _parse_int_or_zero(used) << 20, total_bytes, utilization, _parse_int_or_zero(temperature)
+            )
     listed_uuids = {gpu.uuid for gpu in gpus}
     first_line = next(iter(text.strip().splitlines()), "")
     reason = first_line if first_line and not listed_uuids else "nvidia-smi no longer lists this GPU"
@@ -102,15 +102,13 @@ def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -
     ]
     if not gpus and first_line not in ("", NO_DEVICES_OUTPUT):
         gpus += placeholder_gpu(f"driver: {first_line}")
-    return GpuScanResult(
-        tuple(gpus),
-        readings,
-        "" if listed_uuids else f"nvidia-smi shows no device{first_line and f': {first_line}'}",
-        driver[:256],
-    )
+    absent_reason = ""
+    if not listed_uuids:
+        absent_reason = f"nvidia-smi shows no device: {first_line}" if first_line else "nvidia-smi shows no device"
+    return GpuScanResult(tuple(gpus), readings, absent_reason, driver[:256])
 
 
-def _int_or_zero(text: str) -> int:
+def _parse_int_or_zero(text: str) -> int:
     return int(text) if text.isdecimal() else 0
 
 
@@ -157,7 +155,8 @@ class SshDriver:
                 except HostUnreachable as error:
                     await self._connection.lost(error)
                     continue
-                pause_s = 0.0 if has_more else self._limits.poll_interval_s if self._jobs else IDLE_POLL_S
+                poll_interval_s = self._limits.poll_interval_s if self._jobs else IDLE_POLL_S
+                pause_s = 0.0 if has_more else poll_interval_s
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause_s):
                         await self._connection.wake.wait()
@@ -191,7 +190,8 @@ class SshDriver:
         self._connection.update(response)
         body, has_more = response["body"], False
         for name, job_status in response["jobs"].items():
-            running_job, size = self._jobs.get(name), sum(count for _, count, _ in job_status["files"].values())
+            running_job = self._jobs.get(name)
+            size = sum(count for _, count, _ in job_status["files"].values())
             part, body = body[:size], body[size:]
             if running_job is None:
                 continue
@@ -235,8 +235,8 @@ class SshDriver:
         )
 
     def disks(self) -> tuple[host.DiskSpace, ...]:
-        here = shutil.disk_usage(self._data_dir)
-        return self._connection.disk, host.DiskSpace(here.free, here.total)
+        local_usage = shutil.disk_usage(self._data_dir)
+        return self._connection.disk, host.DiskSpace(local_usage.free, local_usage.total)
 
     def load(self) -> None:
         """Return None, because the host reports only its static properties and its disk usage."""
@@ -265,18 +265,21 @@ class SshDriver:
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        uploads = [*files.values(), *([checkpoint] if checkpoint else [])]
+        uploads = list(files.values())
+        if checkpoint:
+            uploads.append(checkpoint)
         for path in {path.name: path for path in uploads}.values():
             await self._files.send(path)
         program = self.program_context(folder)
+        private_dirs: list[str] = []
+        if template.private:
+            private_dirs = list(environment.private_directory_variables(program.folder).values())
         try:
             response = await self._connection.call(
                 "populate",
                 within_s=SLOW_REQUEST_TIMEOUT_S,
                 name=folder.path.name,
-                private=list(environment.private_directory_variables(program.folder).values())
-                if template.private
-                else [],
+                private=private_dirs,
                 tree=template.tree,
                 leave_out=list(template.leave_out),
                 state=template.state,
@@ -316,15 +319,15 @@ class SshDriver:
                 self._connection.wake.set()
                 # Wait to be cancelled. `run` will fail and stop this agent, and the next agent starts the job.
                 await self._loop.create_future()
-            return self._add_job(folder, response)
+            return self._track_running_job(folder, response)
 
     # --- while the program runs ----------------------------------------------------------------------------
 
     async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         response = await self._connection.call("find", name=folder.name, pid=known.pid, ticks=known.ticks)
-        return self._add_job(folder, response) if response["pid"] else None
+        return self._track_running_job(folder, response) if response["pid"] else None
 
-    def _add_job(self, folder: Path, response: Mapping[str, Any]) -> ProcessIdentity:
+    def _track_running_job(self, folder: Path, response: Mapping[str, Any]) -> ProcessIdentity:
         """Start polling a job whose shim the host has reported as running."""
         process = ProcessIdentity(self.boot_id, int(response["pid"]), int(response["ticks"]))
         self._connection.wake.set()
@@ -370,9 +373,9 @@ class SshDriver:
         """Run a request in the background as soon as the host is reachable."""
         task = asyncio.create_task(call)
         self._tasks.add(task)
-        task.add_done_callback(self._task_done)
+        task.add_done_callback(self._on_background_task_done)
 
-    def _task_done(self, task: asyncio.Task[object]) -> None:
+    def _on_background_task_done(self, task: asyncio.Task[object]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()):
             log.warning("event=host_task_failed host=%s error=%s", self.name, error)
@@ -389,19 +392,18 @@ class SshDriver:
         result = await self._files.read(name, "result.json", MAX_RESULT_BYTES + 1)
         if result is not None:
             await run_in_thread_pool(self._limits.disk, (folder / "result.json").write_bytes, result)
-        globs = (
-            result_output_globs(result)
-            if result is not None
-            else [output_pattern(rule.glob) for rule in template.outputs]
-        )
+            globs = result_output_globs(result)
+            directory_globs = list(globs)
+        else:
+            globs = [output_pattern(rule.glob) for rule in template.outputs]
+            directory_globs = [output_pattern(rule.glob) for rule in template.outputs if rule.directory]
         if globs:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
             for path, size in sorted(manifest["files"].items()):
                 await self._files.fetch(folder, validate_output_path(path), int(size))
-        if result is None:
-            globs = [output_pattern(rule.glob) for rule in template.outputs if rule.directory]
-        has_state = template.state and not exit_record.get("signal")
-        if directory_globs := [*globs, *([STATE_DIR] if has_state else [])]:
+        if template.state and not exit_record.get("signal"):
+            directory_globs.append(STATE_DIR)
+        if directory_globs:
             await self._fetch_directories(folder, directory_globs)
 
     async def _fetch_directories(self, folder: Path, globs: list[str]) -> None:
@@ -450,11 +452,13 @@ class SshDriver:
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
         try:
-            return asyncio.run_coroutine_threadsafe(self._ask(folder, template), self._loop).result()
+            return asyncio.run_coroutine_threadsafe(
+                self._run_remote_result_command(folder, template), self._loop
+            ).result()
         except RemoteError as error:
             raise NoUsableResult(str(error)) from error
 
-    async def _ask(self, folder: Path, template: Template) -> bytes:
+    async def _run_remote_result_command(self, folder: Path, template: Template) -> bytes:
         limit_s = collect.RESULT_COMMAND_TIMEOUT_S
         try:
             request: dict[str, Any] = {"name": folder.name, "argv": list(template.result), "limit_s": limit_s}

@@ -73,12 +73,10 @@ class FileTransfer:
                 if remote_status["whole"]:
                     return
                 size = (await run_in_thread_pool(self._disk, path.stat)).st_size
-                resume_offset = (
-                    contiguous_bytes(remote_status["partial"]) if retries_left == MAX_TRANSFER_ATTEMPTS - 1 else 0
-                )
-                async with aclosing(
-                    _run_calls_pipelined(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
-                ) as uploads:
+                is_first_attempt = retries_left == MAX_TRANSFER_ATTEMPTS - 1
+                resume_offset = contiguous_bytes(remote_status["partial"]) if is_first_attempt else 0
+                requests = (self._upload_chunk(path, offset) for offset in range(resume_offset, size, CHUNK_BYTES))
+                async with aclosing(_run_calls_pipelined(requests)) as uploads:
                     async for _ in uploads:
                         pass
                 if not size:
@@ -91,7 +89,7 @@ class FileTransfer:
                 else:
                     return
 
-    async def _put(self, path: Path, offset: int) -> None:
+    async def _upload_chunk(self, path: Path, offset: int) -> None:
         data = await run_in_thread_pool(self._disk, _read_file_chunk, path, offset, CHUNK_BYTES)
         await self._limiter.take(len(data))
         await self._call("put", data, digest=path.name, offset=offset)
@@ -124,12 +122,11 @@ class FileTransfer:
     @asynccontextmanager
     async def _open_remaining_output(self, name: str, path: str, size: int, have: int) -> AsyncIterator[OffsetStream]:
         """Yield a download source for the rest of an output, starting at byte `have`."""
-        async with aclosing(
-            _run_calls_pipelined(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))
-        ) as chunks:
+        requests = (self._download_chunk(name, path, offset) for offset in range(have, size, CHUNK_BYTES))
+        async with aclosing(_run_calls_pipelined(requests)) as chunks:
             yield have, chunks
 
-    async def _get(self, name: str, path: str, offset: int) -> bytes:
+    async def _download_chunk(self, name: str, path: str, offset: int) -> bytes:
         response = await self._call("get", name=name, path=path, offset=offset, most=CHUNK_BYTES)
         return bytes(response["body"][:CHUNK_BYTES])
 

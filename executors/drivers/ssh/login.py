@@ -98,16 +98,14 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     try:
         host_config = await asyncio.to_thread(_resolve_config, target)
         destination = f"{host_config.options.username}@{target.address}"
-        known_keys, pinned_keys = (
-            known_hosts.read(target.known_hosts, *host_config.known_hosts_files),
-            _parse_pinned_key(target.host_key),
-        )
+        known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
+        pinned_keys = _parse_pinned_key(target.host_key)
 
-        def keys_of(host: str, address: str, port: int | None) -> Any:
+        def find_trusted_host_keys(host: str, address: str, port: int | None) -> Any:
             trusted, authorities, revoked = known_keys.keys_for_host(host, address, port)
             return (pinned_keys, [], revoked) if pinned_keys else (trusted, authorities, revoked)
 
-        def unlock(name: str) -> str:
+        def reject_encrypted_key(name: str) -> str:
             """Record a key that the host would accept, but that is encrypted and not in the SSH agent."""
             encrypted_keys.append(name or str(target.key_file))
             raise asyncssh.KeyImportError("Passphrase is not known")
@@ -123,9 +121,9 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
                 client_certs=list(host_config.certificate_files),
                 agent_path=None,
                 tunnel=tunnel,
-                passphrase=unlock,
+                passphrase=reject_encrypted_key,
                 ignore_encrypted=True,
-                known_hosts=keys_of,
+                known_hosts=find_trusted_host_keys,
                 x509_trusted_certs=None,
                 preferred_auth="publickey",
                 agent_forwarding=False,
@@ -141,10 +139,12 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             tunnel.abort()
         if not isinstance(error, connection_error_types()) or isinstance(error, HostUnreachable):
             raise
-        raise _login_error(target, destination, error, encrypted_keys) from error
+        raise _build_login_error(target, destination, error, encrypted_keys) from error
 
 
-def _login_error(target: SshTarget, destination: str, error: Exception, encrypted_keys: list[str]) -> HostUnreachable:
+def _build_login_error(
+    target: SshTarget, destination: str, error: Exception, encrypted_keys: list[str]
+) -> HostUnreachable:
     import asyncssh
 
     if encrypted_keys:
@@ -221,8 +221,10 @@ def _select_client_keys(
     """Return the keys to offer: the target's key file if set, otherwise the configured keys and agent keys."""
     if target.key_file is not None:
         return client_keys.load_key_file(target.key_file, in_agent)
-    # A gateway offers its default key even if the configuration lists other keys.
-    files = [*configured.identity_files, *([Path(DEFAULT_KEY).expanduser()] if target.unattended else [])]
+    files = list(configured.identity_files)
+    if target.unattended:
+        # A gateway offers its default key even if the configuration lists other keys.
+        files.append(Path(DEFAULT_KEY).expanduser())
     return client_keys.ordered_keys(files, in_agent, identities_only=configured.identities_only)
 
 

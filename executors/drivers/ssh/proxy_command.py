@@ -29,13 +29,13 @@ class ProxyCommand:
         local_socket, child_socket = socket.socketpair()
         try:
             with child_socket:
-                self._start(child_socket)
+                self._start_process(child_socket)
             return await asyncio.get_running_loop().create_connection(protocol_factory, sock=local_socket)
         except BaseException:
             local_socket.close()
             raise
 
-    def _start(self, stream: socket.socket) -> None:
+    def _start_process(self, stream: socket.socket) -> None:
         self._process = subprocess.Popen(
             self._command, stdin=stream.fileno(), stdout=stream.fileno(), start_new_session=True
         )

@@ -85,14 +85,18 @@ def resolve_host_config(address: str, port: int, user: str, config: Path | None)
 
 def _query_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
     """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
-    command = ["ssh", "-G", *(["-p", str(port)] if port != PORT else []), *(["-l", user] if user else [])]
+    command = ["ssh", "-G"]
+    if port != PORT:
+        command += ["-p", str(port)]
+    if user:
+        command += ["-l", user]
     # -F also disables /etc/ssh/ssh_config, so pass it only for a file that `ssh` does not read by default.
     if not _is_default_config_file(config):
         command += ["-F", str(config) if config.exists() else os.devnull]
     try:
         result = subprocess.run(
             [*command, "--", address],
-            env={**os.environ, "SHELL": _user_shell()},
+            env={**os.environ, "SHELL": _find_user_shell()},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=RESOLVE_TIMEOUT_S,
@@ -118,18 +122,18 @@ def _is_default_config_file(config: Path) -> bool:
 
 
 def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
-    def value_of(name: str) -> str:
+    def read_option(name: str) -> str:
         value = values.get(name, [""])[0]
         return "" if value == "none" else value
 
-    host, port, user = value_of("hostname"), value_of("port"), value_of("user")
+    host, port, user = read_option("hostname"), read_option("port"), read_option("user")
     local_host = socket.gethostname()
     tokens = {
         "%": "%",
         "d": os.path.expanduser("~"),  # noqa: PTH111 - does not raise for a user without a home directory
         "h": host,
         "i": str(os.getuid()),
-        "k": value_of("hostkeyalias") or alias,
+        "k": read_option("hostkeyalias") or alias,
         "L": local_host.partition(".")[0],
         "l": local_host,
         "n": alias,
@@ -138,15 +142,15 @@ def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> Hos
         "u": getpass.getuser(),
     }
 
-    def expand(text: str) -> str:
+    def expand_tokens(text: str) -> str:
         return re.sub(r"%(.)", lambda match: tokens.get(match[1], match[0]), text)
 
-    def paths(texts: Sequence[str]) -> tuple[Path, ...]:
-        return _readable_file_paths([os.path.expandvars(expand(text)) for text in texts])
+    def resolve_paths(texts: Sequence[str]) -> tuple[Path, ...]:
+        return _filter_readable_files([os.path.expandvars(expand_tokens(text)) for text in texts])
 
-    proxy = value_of("proxycommand")
+    proxy = read_option("proxycommand")
     options = _build_asyncssh_options(
-        "".join(f"{name} {value_of(name)}\n" for name in _FORWARDED_OPTIONS if value_of(name)),
+        "".join(f"{name} {read_option(name)}\n" for name in _FORWARDED_OPTIONS if read_option(name)),
         host=host,
         port=int(port),
         username=user,
@@ -154,17 +158,19 @@ def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> Hos
         send_env=list(values.get("sendenv", ())),
     )
     # The files are printed on one line without quotes, and a path may contain spaces.
-    known_hosts = re.split(r" (?=[/~])", f"{value_of('userknownhostsfile')} {value_of('globalknownhostsfile')}".strip())
+    known_hosts = re.split(
+        r" (?=[/~])", f"{read_option('userknownhostsfile')} {read_option('globalknownhostsfile')}".strip()
+    )
     return HostConfig(
         options=options,
         address=host,
-        jump=value_of("proxyjump"),
-        proxy_command=(_user_shell(), "-c", f"exec {expand(proxy)}") if proxy else (),
-        identity_files=paths(values.get("identityfile", ())),
-        certificate_files=paths(values.get("certificatefile", ())),
-        identities_only=value_of("identitiesonly") == "yes",
+        jump=read_option("proxyjump"),
+        proxy_command=(_find_user_shell(), "-c", f"exec {expand_tokens(proxy)}") if proxy else (),
+        identity_files=resolve_paths(values.get("identityfile", ())),
+        certificate_files=resolve_paths(values.get("certificatefile", ())),
+        identities_only=read_option("identitiesonly") == "yes",
         agent_path=_ssh_agent_socket_path(values.get("identityagent", [""])[0]),
-        known_hosts_files=_readable_file_paths(known_hosts),
+        known_hosts_files=_filter_readable_files(known_hosts),
     )
 
 
@@ -178,11 +184,11 @@ def _resolve_with_asyncssh(
         address=address,
         jump=str(options.tunnel or ""),
         proxy_command=tuple(options.proxy_command or ()),
-        identity_files=_readable_file_paths(parsed.get("IdentityFile") or _DEFAULT_KEYS),
-        certificate_files=_readable_file_paths(parsed.get("CertificateFile") or ()),
+        identity_files=_filter_readable_files(parsed.get("IdentityFile") or _DEFAULT_KEYS),
+        certificate_files=_filter_readable_files(parsed.get("CertificateFile") or ()),
         identities_only=bool(parsed.get("IdentitiesOnly")),
         agent_path=_ssh_agent_socket_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
-        known_hosts_files=_readable_file_paths(parsed.get("UserKnownHostsFile") or ()),
+        known_hosts_files=_filter_readable_files(parsed.get("UserKnownHostsFile") or ()),
     )
 
 
@@ -204,13 +210,13 @@ def _build_asyncssh_options(
             raise ValueError(str(error).replace(file.name, str(source or "ssh -G"))) from None
 
 
-def _readable_file_paths(texts: Sequence[str]) -> tuple[Path, ...]:
+def _filter_readable_files(texts: Sequence[str]) -> tuple[Path, ...]:
     """Return the paths that are readable files. Like `ssh`, ignore all other paths."""
     paths = [os.path.expanduser(text) for text in texts]  # noqa: PTH111
     return tuple(Path(path) for path in paths if os.access(path, os.R_OK) and Path(path).is_file())
 
 
-def _user_shell() -> str:
+def _find_user_shell() -> str:
     """Return the user's shell, as `ssh` does. Use /bin/sh for service accounts, which have no usable shell."""
     shell = os.environ.get("SHELL", "")
     return "/bin/sh" if Path(shell).name in ("", "nologin", "false") else shell

@@ -111,36 +111,40 @@ class AllowedGpuScanner:
             source = "the gpus setting" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
             return GpuScanResult(absent=f"{source} excludes all GPUs on this node")
         scan = self._scanner.scan()
-        if self._grant.setting is self._grant.visible is None or all(gpu.uuid == PLACEHOLDER_UUID for gpu in scan.gpus):
+        is_unrestricted = self._grant.setting is None and self._grant.visible is None
+        if is_unrestricted or all(gpu.uuid == PLACEHOLDER_UUID for gpu in scan.gpus):
             return scan
         order = self._pci_order or list(dict.fromkeys(gpu.part_of or gpu.uuid for gpu in scan.gpus))
         if not any(gpu.fault.startswith("lost") for gpu in scan.gpus):
             self._pci_order = order
-        by_setting, setting_fault = self._allowed_by_setting(scan, order)
-        by_variable, variable_fault = self._allowed_by_variable(scan, order)
+        by_setting, setting_fault = self._find_gpus_allowed_by_setting(scan, order)
+        by_variable, variable_fault = self._find_cuda_visible_gpus(scan, order)
         granted = by_setting & by_variable
         gpus = tuple(gpu for gpu in scan.gpus if gpu.uuid in granted)
         fault = setting_fault or variable_fault
+        absent_reason = scan.absent
+        if not gpus:
+            absent_reason = fault or "the gpus setting and CUDA_VISIBLE_DEVICES exclude all GPUs"
         return dataclasses.replace(
             scan,
             gpus=gpus + (placeholder_gpu(fault) if fault else ()),
             readings={uuid: reading for uuid, reading in (scan.readings or {}).items() if uuid in granted},
-            absent=scan.absent if gpus else fault or "the gpus setting and CUDA_VISIBLE_DEVICES exclude all GPUs",
+            absent=absent_reason,
         )
 
     def close(self) -> None:
         self._scanner.close()
 
-    def _allowed_by_setting(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
+    def _find_gpus_allowed_by_setting(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that the `gpus` setting allows, and a fault message if an entry matches no device."""
         if self._grant.setting is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        matches = {entry: _gpus_matching_entry(entry, scan, order) for entry in self._grant.setting}
+        matches = {entry: _find_gpus_matching_entry(entry, scan, order) for entry in self._grant.setting}
         unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
         fault = f"grant: {unknown[:120]} in the gpus setting does not match exactly one GPU; check nvidia-smi -L"
         return set().union(*matches.values()), fault if unknown else ""
 
-    def _allowed_by_variable(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
+    def _find_cuda_visible_gpus(self, scan: GpuScanResult, order: Sequence[str]) -> tuple[set[str], str]:
         """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and a fault message if its indexes cannot be resolved."""
         entries = self._grant.visible
         if entries is None:
@@ -151,7 +155,7 @@ class AllowedGpuScanner:
                 return set(), UNKNOWN_ORDER
         allowed: set[str] = set()
         for entry in entries:
-            if not (uuids := _gpus_matching_entry(entry, scan, order)):
+            if not (uuids := _find_gpus_matching_entry(entry, scan, order)):
                 if entry not in self._logged_entries:
                     self._logged_entries.add(entry)
                     detail = "ignoring CUDA_VISIBLE_DEVICES from this entry on: it does not match exactly one GPU"
@@ -166,7 +170,7 @@ def _has_mixed_models(gpus: Sequence[Gpu]) -> bool:
     return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
 
 
-def _gpus_matching_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) -> set[str]:
+def _find_gpus_matching_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) -> set[str]:
     """Return the UUIDs of the GPUs that an entry selects, or an empty set if it is unknown or ambiguous."""
     if _INDEX.fullmatch(entry):
         devices = set(order[int(entry) : int(entry) + 1])
@@ -177,4 +181,6 @@ def _gpus_matching_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) 
         devices = {exact} if exact else {uuid for name, uuid in names.items() if name.startswith(entry.lower())}
     else:
         return set()
-    return {gpu.uuid for gpu in scan.gpus if devices & {gpu.uuid, gpu.part_of}} if len(devices) == 1 else set()
+    if len(devices) != 1:
+        return set()
+    return {gpu.uuid for gpu in scan.gpus if devices & {gpu.uuid, gpu.part_of}}

@@ -88,14 +88,16 @@ def devices_to_blame(state: State, peer: str, failed: Mapping[str, Collection[Gp
         templates = {failure.template for failure in failures}
         since_ms = min(failure.granted_at_ms for failure in failures)
         other_gpu_jobs = (job for job in jobs if job.gpus and (job.peer != peer or uuid not in job.gpus))
-        worked_elsewhere, failed_elsewhere = _job_outcomes_elsewhere(state, other_gpu_jobs, templates, since_ms)
+        worked_elsewhere, failed_elsewhere = _summarize_outcomes_on_other_gpus(
+            state, other_gpu_jobs, templates, since_ms
+        )
         if worked_elsewhere or (not failed_elsewhere and len(templates) > 1):
             items = ", ".join(failure.work for failure in failures)
             blamed[uuid] = f"cuda: jobs of {len(failures)} consecutive work items failed on this GPU: {items}"[:256]
     return blamed
 
 
-def _job_outcomes_elsewhere(
+def _summarize_outcomes_on_other_gpus(
     state: State, jobs: Iterable[Job], templates: Collection[str], since_ms: int
 ) -> tuple[bool, bool]:
     """Return whether any job with one of `templates` worked, and whether any failed, among jobs since `since_ms`."""
@@ -120,9 +122,8 @@ class SuspectGpuTracker:
 
     def record_xid_event(self, uuid: str, xid: int) -> None:
         advice = xids.advice_for_xid(xid)
-        if advice.drain is not DrainDuration.NONE and not (
-            uuid in self.suspicions and self.suspicions[uuid].until_lifted
-        ):
+        is_already_drained_until_lifted = uuid in self.suspicions and self.suspicions[uuid].until_lifted
+        if advice.drain is not DrainDuration.NONE and not is_already_drained_until_lifted:
             reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
             self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainDuration.UNTIL_LIFTED)
 
@@ -186,13 +187,15 @@ class ExternalProcessTracker:
     """Tracks the host PIDs of external programs on each GPU when the node runs in a container."""
 
     def __init__(self) -> None:
-        self._known: dict[str, frozenset[int]] = {}
+        self._external_pids: dict[str, frozenset[int]] = {}
 
     def seen(self, uuid: str, reading: GpuReading, busy: bool) -> frozenset[int]:
         """Record a scan and return the external PIDs. `busy` means that a job holds the GPU or has just finished."""
-        current_pids = frozenset(pid for pid, _ in reading.processes)
-        self._known[uuid] = current_pids & self._known.get(uuid, frozenset()) if busy else current_pids
-        return self._known[uuid]
+        pids = frozenset(pid for pid, _ in reading.processes)
+        if busy:
+            pids &= self._external_pids.get(uuid, frozenset())
+        self._external_pids[uuid] = pids
+        return pids
 
 
 def in_container() -> bool:
@@ -243,7 +246,9 @@ def round_to_step(last: int, now: int, step: int, *, up: bool = True) -> int:
     """Return `last` if `now` is within half a step of it, otherwise `now` rounded up or down to a whole `step`."""
     if abs(now - last) <= step // 2:
         return last
-    return -(-now // step) * step if up else now // step * step
+    if up:
+        return -(-now // step) * step
+    return now // step * step
 
 
 def build_gpu_report(gpu: Gpu, reading: GpuReading | None, foreign: int, before: Gpu | None) -> Gpu:

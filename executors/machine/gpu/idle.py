@@ -25,7 +25,7 @@ MAX_STEP_S = 60.0
 
 
 @dataclass(slots=True)
-class _IdleTime:
+class _GpuIdleTime:
     total_s: float
     counted_at_s: float
 
@@ -36,7 +36,7 @@ class GpuIdleTracker:
     def __init__(self) -> None:
         #: The UUIDs of the GPUs that had been idle for too long at the last update.
         self.overdue: tuple[str, ...] = ()
-        self._idle: dict[str, _IdleTime] = {}
+        self._idle: dict[str, _GpuIdleTime] = {}
         self._started_s: dict[str, float] = {}
         self._updated_s = 0.0
 
@@ -53,12 +53,13 @@ class GpuIdleTracker:
         expected_busy = {uuid for job in started for uuid in running[job]}
         idle = {}
         for device in gpus:
-            uuid, percent = device.gpu.uuid, device.reading.utilization_percent if device.reading else None
+            uuid = device.gpu.uuid
+            percent = device.reading.utilization_percent if device.reading else None
             if percent is None or percent > IDLE_PERCENT:
                 continue
             previous = self._idle.get(uuid)
             if uuid in expected_busy:
-                idle[uuid] = _IdleTime((previous.total_s if previous else 0.0) + step_s, now_s)
+                idle[uuid] = _GpuIdleTime((previous.total_s if previous else 0.0) + step_s, now_s)
             elif previous and now_s - previous.counted_at_s < IDLE_RESET_S:
                 idle[uuid] = previous
         self._idle = idle

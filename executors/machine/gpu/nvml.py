@@ -184,8 +184,8 @@ class NvmlScanner:
                 gpus += placeholder_gpu(
                     f"driver: this node has no access to any of the machine's GPUs ({count} installed)"
                 )
-            driver = _decode_nvml_string(self._ask("nvmlSystemGetDriverVersion") or "")
-            cuda = int(self._ask("nvmlSystemGetCudaDriverVersion_v2") or 0)
+            driver = _decode_nvml_string(self._call_nvml("nvmlSystemGetDriverVersion") or "")
+            cuda = int(self._call_nvml("nvmlSystemGetCudaDriverVersion_v2") or 0)
             self._stale = any(gpu.fault.startswith("lost") for gpu in gpus)
             return GpuScanResult(
                 tuple(gpus), readings, "", driver, _format_cuda_version(cuda), xids, dict(self._mig_names)
@@ -197,10 +197,10 @@ class NvmlScanner:
 
     def _end_session(self) -> None:
         for events in self._events.values():
-            self._ask("nvmlEventSetFree", events)
+            self._call_nvml("nvmlEventSetFree", events)
         self._events.clear()
         if self._ready:
-            self._ask("nvmlShutdown")
+            self._call_nvml("nvmlShutdown")
             self._ready = self._stale = False
 
     def _mark_devices_lost(self, devices: set[str], fault: str) -> tuple[Gpu, ...]:
@@ -212,11 +212,9 @@ class NvmlScanner:
         try:
             handle = nvml.nvmlDeviceGetHandleByIndex(number)
             uuid = _decode_nvml_string(nvml.nvmlDeviceGetUUID(handle))
-            kernel_managed = self._ask("nvmlDeviceGetNumaNodeId", handle) is not None
-            memory, instances = (
-                self._total_and_used_memory(handle, kernel_managed),
-                self._mig_instances(handle, kernel_managed),
-            )
+            kernel_managed = self._call_nvml("nvmlDeviceGetNumaNodeId", handle) is not None
+            memory = self._read_total_and_used_memory(handle, kernel_managed)
+            instances = self._list_mig_instances(handle, kernel_managed)
         except nvml.NVMLError as error:
             known_uuid = self._uuid_by_index.get(number, "")
             if known_uuid:
@@ -225,21 +223,21 @@ class NvmlScanner:
                 gpus.append(Gpu(uuid=f"index-{number}", fault=f"lost: {error}"[:256]))
             return known_uuid
         self._subscribe_to_events(handle, uuid)
-        pci = self._ask("nvmlDeviceGetPciInfo", handle)
+        pci = self._call_nvml("nvmlDeviceGetPciInfo", handle)
         no_instance_fault = "mig: the GPU is in MIG mode but has no instances; create instances or disable MIG mode"
         physical_gpu = Gpu(
             uuid=uuid,
-            name=_decode_nvml_string(self._ask("nvmlDeviceGetName", handle) or "")[:256],
+            name=_decode_nvml_string(self._call_nvml("nvmlDeviceGetName", handle) or "")[:256],
             memory_bytes=memory.total_bytes,
             fault=(self._detect_device_fault(handle) or (no_instance_fault if instances == [] else ""))[:256],
             pci=_decode_nvml_string(pci.busId) if pci else "",
-            power_limit_w=int(self._ask("nvmlDeviceGetEnforcedPowerLimit", handle) or 0) // 1000,
+            power_limit_w=int(self._call_nvml("nvmlDeviceGetEnforcedPowerLimit", handle) or 0) // 1000,
         )
         instance_gpus = tuple(
             replace(
                 physical_gpu,
                 uuid=key,
-                name=self._mig_instance_name(physical_gpu.name, instance),
+                name=self._build_mig_instance_name(physical_gpu.name, instance),
                 memory_bytes=mig_memory.total_bytes,
                 part_of=uuid,
             )
@@ -248,20 +246,22 @@ class NvmlScanner:
         for device, key, device_memory in instances or [(handle, uuid, memory)]:
             readings[key] = self._read_gpu_measurements(handle, device, device_memory)
         for instance, key, _ in instances or ():
-            gpu_id, compute_id = (self._ask(f"nvmlDeviceGet{kind}InstanceId", instance) for kind in ("Gpu", "Compute"))
+            gpu_id, compute_id = (
+                self._call_nvml(f"nvmlDeviceGet{kind}InstanceId", instance) for kind in ("Gpu", "Compute")
+            )
             self._mig_names[f"MIG-{uuid}/{gpu_id}/{compute_id}"] = key
         self._uuid_by_index[number] = uuid
         self._known_devices[uuid] = instance_gpus or (physical_gpu,)
         gpus += self._known_devices[uuid]
         return uuid
 
-    def _total_and_used_memory(self, device: Any, kernel_managed: bool) -> GpuMemory:
+    def _read_total_and_used_memory(self, device: Any, kernel_managed: bool) -> GpuMemory:
         """Return a device's total and used memory. Raises NVMLError if the device is lost.
 
         `kernel_managed` means that the device's memory is a NUMA node.
         """
         try:
-            info = self._memory_info(device)
+            info = self._query_memory_info(device)
         except self._nvml.NVMLError as error:
             if error.value not in UNAVAILABLE_VALUE_ERRORS:
                 raise
@@ -271,7 +271,7 @@ class NvmlScanner:
             return GpuMemory(host.memory_bytes(), None)
         return GpuMemory(int(info.total), None if kernel_managed else int(info.used))
 
-    def _memory_info(self, device: Any) -> Any:
+    def _query_memory_info(self, device: Any) -> Any:
         """Query a device's memory, preferring the v2 call, which reports the driver's reservation separately.
 
         Drivers before version 510 count the reservation as used memory.
@@ -283,105 +283,113 @@ class NvmlScanner:
                 raise
             return self._nvml.nvmlDeviceGetMemoryInfo(device)
 
-    def _mig_instance_name(self, device_name: str, instance: Any) -> str:
+    def _build_mig_instance_name(self, device_name: str, instance: Any) -> str:
         """Return the device name plus the MIG instance's share of cores and memory, such as `MIG 1g.10gb`."""
-        attributes = self._ask("nvmlDeviceGetAttributes_v2", instance)
+        attributes = self._call_nvml("nvmlDeviceGetAttributes_v2", instance)
         if attributes is None:
             return device_name
         return f"{device_name} MIG {attributes.gpuInstanceSliceCount}g.{round(attributes.memorySizeMB / 1024)}gb"[:256]
 
     def _read_gpu_measurements(self, handle: Any, device: Any, memory: GpuMemory) -> GpuReading:
         """Read a GPU's measurements. `device` is either a MIG instance of `handle` or `handle` itself."""
-        rates = self._ask("nvmlDeviceGetUtilizationRates", device)
-        power = self._ask("nvmlDeviceGetPowerUsage", handle)
-        reasons = self._ask("nvmlDeviceGetCurrentClocksEventReasons nvmlDeviceGetCurrentClocksThrottleReasons", handle)
+        rates = self._call_nvml("nvmlDeviceGetUtilizationRates", device)
+        power = self._call_nvml("nvmlDeviceGetPowerUsage", handle)
+        reasons = self._call_nvml(
+            "nvmlDeviceGetCurrentClocksEventReasons nvmlDeviceGetCurrentClocksThrottleReasons", handle
+        )
         programs = {
             int(process.pid): process.usedGpuMemory
             for listing in PROCESS_LISTS
-            for process in self._ask(listing, device) or ()
+            for process in self._call_nvml(listing, device) or ()
         }
         used = memory.used_bytes
         return GpuReading(
             used_bytes=sum(process_bytes or 0 for process_bytes in programs.values()) if used is None else used,
             total_bytes=memory.total_bytes,
             utilization_percent=int(rates.gpu) if rates else None,
-            temperature_c=self._temperature(handle),
+            temperature_c=self._read_temperature_c(handle),
             power_w=None if power is None else power / 1000,
-            ecc_errors=self._ecc_error_count(handle),
+            ecc_errors=self._read_ecc_error_count(handle),
             slowdown=", ".join(text for bit, text in SLOWDOWNS.items() if int(reasons or 0) & bit),
             processes=tuple(sorted(programs.items())),
         )
 
-    def _mig_instances(self, handle: Any, kernel_managed: bool) -> list[tuple[Any, str, GpuMemory]] | None:
+    def _list_mig_instances(self, handle: Any, kernel_managed: bool) -> list[tuple[Any, str, GpuMemory]] | None:
         """Return a device's MIG instances, or None if the device is not in MIG mode."""
-        mode = self._ask("nvmlDeviceGetMigMode", handle)
+        mode = self._call_nvml("nvmlDeviceGetMigMode", handle)
         if not mode or mode[0] != 1:
             return None
         instances = []
-        for number in range(self._ask("nvmlDeviceGetMaxMigDeviceCount", handle) or 0):
-            instance = self._ask("nvmlDeviceGetMigDeviceHandleByIndex", handle, number)
-            uuid = self._ask("nvmlDeviceGetUUID", instance) if instance else None
+        for number in range(self._call_nvml("nvmlDeviceGetMaxMigDeviceCount", handle) or 0):
+            instance = self._call_nvml("nvmlDeviceGetMigDeviceHandleByIndex", handle, number)
+            uuid = self._call_nvml("nvmlDeviceGetUUID", instance) if instance else None
             if uuid:
                 instances.append(
-                    (instance, _decode_nvml_string(uuid), self._total_and_used_memory(instance, kernel_managed))
+                    (instance, _decode_nvml_string(uuid), self._read_total_and_used_memory(instance, kernel_managed))
                 )
         return instances
 
-    def _ecc_error_count(self, handle: Any) -> int | None:
+    def _read_ecc_error_count(self, handle: Any) -> int | None:
         kind, counter_type = self._nvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED, self._nvml.NVML_VOLATILE_ECC
-        errors = self._ask("nvmlDeviceGetTotalEccErrors", handle, kind, counter_type)
+        errors = self._call_nvml("nvmlDeviceGetTotalEccErrors", handle, kind, counter_type)
         return None if errors is None else int(errors)
 
     def _detect_device_fault(self, handle: Any) -> str:
         if action := self._read_nvml_field(handle, RECOVERY_ACTION):
             return f"recovery: the driver requires {RECOVERY_DESCRIPTIONS.get(action, f'recovery action {action}')}"
-        rows = self._ask("nvmlDeviceGetRemappedRows", handle)
+        rows = self._call_nvml("nvmlDeviceGetRemappedRows", handle)
         if rows and rows[3]:
             return "row remapping: remapping a memory row failed; the device needs repair"
-        if self._ask("nvmlDeviceGetRetiredPagesPendingStatus", handle):
+        if self._call_nvml("nvmlDeviceGetRetiredPagesPendingStatus", handle):
             return "pages: memory pages are pending retirement; reset the device"
-        return self._temperature_fault(handle)
+        return self._detect_temperature_fault(handle)
 
-    def _temperature_fault(self, handle: Any) -> str:
+    def _detect_temperature_fault(self, handle: Any) -> str:
         """Return a fault message if the device is overheating, or an empty string otherwise."""
         threshold_type = self._nvml.NVML_TEMPERATURE_THRESHOLD_SHUTDOWN
-        limit = self._ask("nvmlDeviceGetTemperatureThreshold", handle, threshold_type)
+        limit = self._call_nvml("nvmlDeviceGetTemperatureThreshold", handle, threshold_type)
         if limit:
-            celsius = self._temperature(handle)
-            return (
-                f"temperature: reached the {limit} C shutdown limit" if celsius is not None and celsius >= limit else ""
-            )
+            celsius = self._read_temperature_c(handle)
+            if celsius is not None and celsius >= limit:
+                return f"temperature: reached the {limit} C shutdown limit"
+            return ""
         # Newer devices report their margin to the throttling temperature, and the margin at which they shut down.
         shutdown_margin = self._read_nvml_field(handle, SHUTDOWN_MARGIN)
-        margin = None if shutdown_margin is None else self._ask("nvmlDeviceGetMarginTemperature", handle)
-        return "temperature: reached the shutdown limit" if margin is not None and margin <= shutdown_margin else ""
+        if shutdown_margin is None:
+            return ""
+        margin = self._call_nvml("nvmlDeviceGetMarginTemperature", handle)
+        if margin is not None and margin <= shutdown_margin:
+            return "temperature: reached the shutdown limit"
+        return ""
 
-    def _temperature(self, handle: Any) -> int | None:
-        value = self._ask("nvmlDeviceGetTemperatureV nvmlDeviceGetTemperature", handle, self._nvml.NVML_TEMPERATURE_GPU)
+    def _read_temperature_c(self, handle: Any) -> int | None:
+        value = self._call_nvml(
+            "nvmlDeviceGetTemperatureV nvmlDeviceGetTemperature", handle, self._nvml.NVML_TEMPERATURE_GPU
+        )
         return None if value is None else int(value)
 
     def _read_nvml_field(self, handle: Any, field_id: int) -> int | None:
         """Return the integer NVML field with this ID, or None if it is unavailable."""
-        values = self._ask("nvmlDeviceGetFieldValues", handle, [field_id])
+        values = self._call_nvml("nvmlDeviceGetFieldValues", handle, [field_id])
         return int(values[0].value.siVal) if values and values[0].nvmlReturn == self._nvml.NVML_SUCCESS else None
 
     def _subscribe_to_events(self, handle: Any, uuid: str) -> None:
         """Subscribe to a device's critical events, once per NVML session."""
-        if uuid not in self._events and (events := self._ask("nvmlEventSetCreate")) is not None:
+        if uuid not in self._events and (events := self._call_nvml("nvmlEventSetCreate")) is not None:
             self._events[uuid] = events
-            self._ask("nvmlDeviceRegisterEvents", handle, self._nvml.nvmlEventTypeXidCriticalError, events)
+            self._call_nvml("nvmlDeviceRegisterEvents", handle, self._nvml.nvmlEventTypeXidCriticalError, events)
 
     def _read_xid_events(self) -> tuple[tuple[str, int], ...]:
         xids = []
         for uuid, events in self._events.items():
             for _ in range(64):
-                event = self._ask("nvmlEventSetWait_v2", events, 0)
+                event = self._call_nvml("nvmlEventSetWait_v2", events, 0)
                 if event is None:
                     break
                 xids.append((uuid, int(event.eventData)))
         return tuple(xids)
 
-    def _ask(self, functions: str, *arguments: Any) -> Any:
+    def _call_nvml(self, functions: str, *arguments: Any) -> Any:
         """Try equivalent NVML functions in order and return the first result, or None if all of them fail.
 
         `functions` holds space-separated alternatives, because NVML releases remove functions. If none of them exists,
@@ -430,7 +438,7 @@ class TimeLimitedScanner:
             )
         except Empty:
             self._timed_out = True
-            return self._last_gpus_marked_faulty(HUNG_DRIVER_FAULT)
+            return self._mark_last_scanned_gpus_faulty(HUNG_DRIVER_FAULT)
         self._result_queue, self._timed_out = None, False
         self._last = scan
         return scan
@@ -440,10 +448,10 @@ class TimeLimitedScanner:
             scan = self._scanner.scan()
         except Exception as error:  # No driver or pynvml error may disrupt CPU-only jobs.
             log.exception("event=gpu_scan_failed")
-            scan = self._last_gpus_marked_faulty(f"driver: the scan failed: {error!r}"[:256])
+            scan = self._mark_last_scanned_gpus_faulty(f"driver: the scan failed: {error!r}"[:256])
         results.put(scan)
 
-    def _last_gpus_marked_faulty(self, fault: str) -> GpuScanResult:
+    def _mark_last_scanned_gpus_faulty(self, fault: str) -> GpuScanResult:
         """Return the GPUs from the last scan, all marked with `fault`."""
         gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or placeholder_gpu(fault)
         return GpuScanResult(gpus, {}, fault, self._last.driver, self._last.cuda)

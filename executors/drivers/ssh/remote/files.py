@@ -58,9 +58,9 @@ class HostDir:
         return usage.free, usage.total
 
     def claim(self, incarnation: int) -> None:
-        """Take exclusive ownership of the host. Raises Superseded if a newer agent has claimed it."""
+        """Take exclusive ownership of the host. Raises HostClaimedByOtherAgent if a newer agent has claimed it."""
         with self.alone("owner"):
-            owner = self._owner_incarnation()
+            owner = self._read_owner_incarnation()
             if owner > incarnation:
                 raise HostClaimedByOtherAgent(
                     f"this host is claimed by agent incarnation {owner}, which is newer than {incarnation}"
@@ -70,13 +70,13 @@ class HostDir:
 
     @contextlib.contextmanager
     def hold_ownership_lock(self) -> Iterator[None]:
-        """Prevent other agents from claiming the host during the block. Raises Superseded if one already has."""
+        """Keep other agents from claiming the host during the block. Raises HostClaimedByOtherAgent if one has."""
         with self.alone("owner"):
-            if self._owner_incarnation() != self._incarnation:
+            if self._read_owner_incarnation() != self._incarnation:
                 raise HostClaimedByOtherAgent("another agent has claimed this host")
             yield
 
-    def _owner_incarnation(self) -> int:
+    def _read_owner_incarnation(self) -> int:
         owner = shim.read_json_record(str(self.path / "owner")) or {}
         return int(owner.get("incarnation", -1))
 
@@ -174,9 +174,9 @@ class InputFileCache:
                 entries.append((status.st_mtime, status.st_size, status.st_nlink, path))
         total = sum(size for _, size, _, _ in entries)
         for last_used, size, links, path in sorted(entries):
-            if links == 1 and (
-                total > max_bytes or (path.suffix == ".partial" and now - last_used > max_partial_age_s)
-            ):
+            is_unused = links == 1  # A job directory has a hard link to each of its inputs.
+            is_stale_upload = path.suffix == ".partial" and now - last_used > max_partial_age_s
+            if is_unused and (total > max_bytes or is_stale_upload):
                 path.unlink()
                 total -= size
         return total

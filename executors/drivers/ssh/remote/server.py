@@ -45,7 +45,7 @@ class HostServer:
 
     def __init__(self, root: str, out: BinaryIO) -> None:
         self.root = HostDir(root)
-        self._boot_id = _boot_id()
+        self._boot_id = _read_boot_id()
         self.inputs = InputFileCache(self.root)
         self.jobs = JobRequestHandler(self.root, self._boot_id)
         parts = (self, self.inputs, self.jobs)
@@ -55,11 +55,9 @@ class HostServer:
 
     def serve(self, stream: BinaryIO) -> None:
         """Serve requests until the stream closes. Polls have a dedicated thread, because they renew the leases."""
-        poll_pool, slow_pool, default_pool = (
-            ThreadPoolExecutor(1),
-            ThreadPoolExecutor(SLOW_THREADS),
-            ThreadPoolExecutor(THREADS),
-        )
+        poll_pool = ThreadPoolExecutor(1)
+        slow_pool = ThreadPoolExecutor(SLOW_THREADS)
+        default_pool = ThreadPoolExecutor(THREADS)
         with poll_pool, slow_pool, default_pool:
             while True:
                 signal.alarm(IDLE_TIMEOUT_S)
@@ -67,7 +65,12 @@ class HostServer:
                 if request is None:
                     return
                 op = request[0].get("op")
-                pool = poll_pool if op == "poll" else slow_pool if op in SLOW_REQUESTS else default_pool
+                if op == "poll":
+                    pool = poll_pool
+                elif op in SLOW_REQUESTS:
+                    pool = slow_pool
+                else:
+                    pool = default_pool
                 pool.submit(self._answer, *request)
 
     def _answer(self, request: dict[str, Any], body: bytes) -> None:
@@ -138,7 +141,7 @@ class HostServer:
         return {"files_bytes": remaining_bytes}
 
 
-def _boot_id() -> str:
+def _read_boot_id() -> str:
     """Return the ID of the current boot, or an empty string if the machine does not run Linux."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
