@@ -38,7 +38,7 @@ AXE := 4.14.1
 IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
 # The areas that most changes touch and that finish in seconds.
-QUICK := tests/statemachine tests/snapshots tests/test_architecture.py \
+QUICK := tests/statemachine tests/docs/snapshots tests/docs/test_architecture.py \
 	$(addprefix tests/ringrift_cluster/,api/routes client config scheduler)
 # Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
 LONG_TESTS = $(if $(ARGS),,$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --long $@)
@@ -72,17 +72,17 @@ demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promoti
 test: checks suite ## run the linters, the type checker and the test suite, as CI does
 
 long-checks: $(STAMP) ## run every long check that this machine can run, and print a summary (ONLY="chaos fuzz" SKIP="openspiel")
-	@$(BIN)/python -m tests.long_checks $(ONLY) $(addprefix --skip ,$(SKIP))
+	@$(BIN)/python -m tests.support.long_checks $(ONLY) $(addprefix --skip ,$(SKIP))
 
 quick: $(STAMP) ## run ruff and the fastest tests
 	$(BIN)/ruff check .
 	$(BIN)/python -m pytest -n 2 --dist loadfile -q -m 'not many_cases' $(QUICK)
 
 snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
-	$(BIN)/python -m pytest -q tests/snapshots --snapshot-update
+	$(BIN)/python -m pytest -q tests/docs/snapshots --snapshot-update
 
 reference: $(STAMP) ## regenerate the reference pages of the manual from the code
-	$(BIN)/python -m tests.reference
+	$(BIN)/python -m tests.docs.reference
 
 docs: .venv-docs/bin/zensical docs/assets/mermaid.min.js ## build the manual as a website in site/; needs npm for the diagrams
 	.venv-docs/bin/zensical build --clean --strict
@@ -138,11 +138,11 @@ lowest: $(STAMP) ## run the in-process tests with the lowest allowed dependency 
 	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
 
 fleet: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
-	@$(BIN)/python -m tests.fleet $(ARGS)
+	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
 	$(LONG_TESTS)
 
 scripts: $(STAMP) ## run the shipped templates against a RingRift checkout (CHECKOUT=DIRECTORY SCRIPTS_PYTHON=INTERPRETER)
-	$(BIN)/python -m tests.checkout $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
+	$(BIN)/python -m tests.external.ringrift $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
 
 # KataGo's shuffler needs an older NumPy, so its scripts get an environment that shares all other packages with ours.
 .cache/katago/ready: | $(STAMP)
@@ -154,76 +154,76 @@ scripts: $(STAMP) ## run the shipped templates against a RingRift checkout (CHEC
 	@touch $@
 
 katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micromamba (CHECKOUT=DIRECTORY of KataGo v1.16.4)
-	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.katago $(CHECKOUT) $(<D)/venv/bin/python
+	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
 
 simulate: $(STAMP) ## simulate the cluster in virtual time with injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
-	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(BIN)/python -m tests.simulation.raft --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(LONG_TESTS)
 
 simulate-system: $(STAMP) ## simulate all features together under faults (SEEDS=100 FIRST_SEED=0 JOBS=2 ARGS="--hours 12")
-	$(BIN)/python -m tests.fleet.system --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(LONG_TESTS)
 
 simulate-proof: $(STAMP) ## disable each pysyncobj workaround in turn and print the first seed that fails
-	$(BIN)/python -m tests.simulation --proof --seeds $(SEEDS) --first-seed 1
+	$(BIN)/python -m tests.simulation.raft --proof --seeds $(SEEDS) --first-seed 1
 
 nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
-	$(BIN)/python -m tests.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
+	$(BIN)/python -m tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
 
 nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
-	$(BIN)/python -m pytest -q tests/cluster/test_nat.py
+	$(BIN)/python -m pytest -q tests/system/cluster/test_nat.py
 	$(LONG_TESTS)
 
 chaos: $(STAMP) ## run 500 jobs while killing nodes, disks, shims and jobs, then train with state through faults (SEED=1 ARGS="--jobs 500")
-	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
-	$(if $(ARGS),,$(BIN)/python -m tests.chaos.training --seed $(SEED))
+	$(BIN)/python -m tests.system.chaos --seed $(SEED) $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.system.chaos.training --seed $(SEED))
 	$(LONG_TESTS)
 
 sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes
 	$(BIN)/python -m pytest -q -s --long sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
 
 slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
-	tests/slurm/isolate.sh $(BIN)/python -m pytest -q --long slurm tests/slurm $(ARGS)
+	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long slurm tests/external/slurm $(ARGS)
 
 containers: $(STAMP) ## build the image and run the Compose services and Kubernetes pods from it; needs root, buildah, debootstrap and bubblewrap
-	tests/containers/build_image.sh .venv-containers
-	tests/containers/isolate.sh .venv-containers $(BIN)/python -m pytest -q --long containers tests/containers $(ARGS)
+	tests/external/containers/build_image.sh .venv-containers
+	tests/external/containers/isolate.sh .venv-containers $(BIN)/python -m pytest -q --long containers tests/external/containers $(ARGS)
 
 manifests: $(STAMP) .venv-manifests/bin/kubectl ## validate the manifests with kube-apiserver and Docker Compose; downloads with micromamba
-	PATH="$(CURDIR)/.venv-manifests/bin:$$PATH" $(BIN)/python -m pytest -q --long manifests tests/containers
+	PATH="$(CURDIR)/.venv-manifests/bin:$$PATH" $(BIN)/python -m pytest -q --long manifests tests/external/containers
 
 .venv-manifests/bin/kubectl:
 	micromamba create --quiet --yes --prefix $(CURDIR)/.venv-manifests --channel conda-forge \
 		docker-compose etcd kubernetes-client kubernetes-server
 
 gang: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
-	$(BIN)/python -m pytest -q --long gang tests/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
+	$(BIN)/python -m pytest -q --long gang tests/system/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
 
 uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
-	$(BIN)/python -m pytest -q --long uci tests/cluster/test_uci_example.py
+	$(BIN)/python -m pytest -q --long uci tests/external/test_uci_example.py
 
 voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
-	$(BIN)/python -m pytest -q --long voters tests/cluster
+	$(BIN)/python -m pytest -q --long voters tests/system/cluster
 
 lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
-	$(BIN)/python -m pytest -q -s --long lifecycle tests/cluster/test_fleet_lifecycle.py
+	$(BIN)/python -m pytest -q -s --long lifecycle tests/system/cluster/test_fleet_lifecycle.py
 
 upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
-	$(BIN)/python -m tests.upgrade $(FROM)
+	$(BIN)/python -m tests.compat.upgrade $(FROM)
 	$(LONG_TESTS)
 
 pythons: $(STAMP) ## run a node and jobs on the oldest and newest supported Python; downloads with micromamba
-	$(BIN)/python -m tests.interpreters $(ARGS)
+	$(BIN)/python -m tests.external.interpreters $(ARGS)
 
 macos: $(STAMP) ## run the CLI tests without Linux-only system calls
 	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects
 
 old-python: $(STAMP) ## test fleet install on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
-	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long old-python tests/cluster/test_old_python.py
+	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long old-python tests/external/test_old_python.py
 
 fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)
-	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
+	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/system/cluster/test_schema.py \
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
 		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
 	$(LONG_TESTS)
@@ -251,7 +251,7 @@ openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to 
 
 trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard, Lightning and the Hugging Face Trainer
 	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6'
-	$(BIN)/python -m pytest -q --long trainers tests/trainers
+	$(BIN)/python -m pytest -q --long trainers tests/external/trainers
 
 bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)

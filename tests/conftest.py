@@ -16,7 +16,7 @@ import pytest
 pytest_plugins = ["pytester", "tests.support.selection"]
 
 #: The slowest tests: multi-process clusters and simulations of hours of virtual time.
-LONGEST = ("tests/cluster/", "tests/simulation/", "tests/fleet/", "tests/dashboard/")
+LONGEST = ("tests/system/", "tests/simulation/", "tests/compat/")
 #: Timeout for an asynchronous test, allowing for a busy machine.
 LIMIT_S = 120.0
 

@@ -27,7 +27,7 @@ from statemachine.commands import decode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts
 from tests.bench.feed import cpu_percent
-from tests.dashboard.conftest import new_browser
+from tests.system.dashboard.conftest import new_browser
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 GIB = 2**30

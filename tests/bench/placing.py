@@ -32,8 +32,8 @@ from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.bench.cluster import voters
 from tests.bench.million import metrics
 from tests.bench.results import machine
-from tests.simulation.loop import Clock, VirtualLoop
-from tests.simulation.world import World
+from tests.simulation.raft.loop import Clock, VirtualLoop
+from tests.simulation.raft.world import World
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.grown import CARDS, GIB, Size, grown
 from tests.support.memory_replica import MemoryReplica

@@ -1,6 +1,1 @@
-"""Runs the voter code with a virtual clock, network and disk. A seed determines each run.
-
-python -m tests.simulation --seeds 100 --first-seed 1 --jobs 2
-
-python -m tests.simulation --seed 17 --trace
-"""
+"""Simulations in virtual time: consensus, the whole system, and scheduling."""

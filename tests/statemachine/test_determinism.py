@@ -26,7 +26,7 @@ from tests.support.histories import digests, history, load, replay
 from tests.support.shapes import recorded, shapes
 
 ROOT = Path(__file__).parents[2]
-GOLDEN = sorted((ROOT / "tests" / "golden").glob("feature-level-*"))
+GOLDEN = sorted((ROOT / "tests" / "compat" / "golden").glob("feature-level-*"))
 ENTRIES = 1_000
 #: Histories are added until all goals are reached. If this many are not enough, improve the generator in `histories`.
 MAX_HISTORIES = 12

@@ -14,7 +14,7 @@ from statemachine import commands, schema
 from statemachine.feature_levels import struct_type_at_level
 from statemachine.settings import codec as settings_codec
 
-GOLDEN = Path(__file__).parents[1] / "golden"
+GOLDEN = Path(__file__).parents[1] / "compat" / "golden"
 #: JSON Schema keys to omit: annotations that do not constrain a value, and nested fields that are listed separately.
 NOT_SAID = frozenset({"title", "description", "$ref", "$defs", "anyOf", "properties", "items"})
 

@@ -43,7 +43,7 @@ def test_undetectable_encoding_is_rejected_with_its_position(data: bytes, positi
     assert text_files.decode_text(data, "replace").startswith("a = ")
 
 
-#: invalid texts, and patterns for the values that their errors contain; tests/snapshots has the whole messages
+#: invalid texts, and patterns for the values that their errors contain; tests/docs/snapshots has the whole messages
 INVALID_JSON = {
     "": (),
     " \n": (),

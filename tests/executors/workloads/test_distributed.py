@@ -1,4 +1,4 @@
-"""The built-in trainer with several processes on one node. `tests/cluster/test_gangs.py` uses two nodes."""
+"""The built-in trainer with several processes on one node. `tests/system/cluster/test_gangs.py` uses two nodes."""
 
 from __future__ import annotations
 

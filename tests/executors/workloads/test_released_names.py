@@ -15,7 +15,7 @@ from executors import workloads
 from statemachine.old_names import MOVED
 
 PACKAGE = workloads.__name__
-RECORDINGS = Path(__file__).parents[2] / "released"
+RECORDINGS = Path(__file__).parents[2] / "compat" / "released"
 #: for each module of release 0.3.0, the public names that it defined or imported from its siblings
 RELEASED: dict[str, list[str]] = json.loads((RECORDINGS / "8facab5/workloads.json").read_text())
 #: for each module of release 0.4.0, the public names that it defined

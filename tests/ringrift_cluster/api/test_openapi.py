@@ -87,7 +87,7 @@ EXPECTED = {
     "POST /workload/try": 404,
     # No autoscaler runs here. See tests/ringrift_cluster/autoscaler/test_runner.py.
     "GET /autoscale/recommendations": 503,
-    # Membership changes need real voters. See tests/cluster/test_voters.py.
+    # Membership changes need real voters. See tests/system/cluster/test_voters.py.
     "POST /admin/voters/add": 404,
     "POST /admin/voters/remove": 503,
     "POST /raft/learn": 409,

@@ -31,8 +31,8 @@ from statemachine.commands.work import CancelWork, PlaceWork
 from statemachine.replica import NoLeader, Proposed, ReplicaStatus
 from statemachine.settings import Autoscaling, Timing
 from statemachine.types import Beat
-from tests.simulation.loop import Clock, VirtualLoop
-from tests.simulation.world import Broken, World
+from tests.simulation.raft.loop import Clock, VirtualLoop
+from tests.simulation.raft.world import Broken, World
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import item, node, setting, template
 

@@ -301,8 +301,8 @@ def test_all_commands_are_called_by_some_test() -> None:
         ("init",),  # test_init.py
         ("games", "create"),  # test_create_game.py
         ("losses",),  # test_losses.py
-        ("join-command",),  # tests/cluster/test_join_command.py
-        ("doctor",),  # tests/cluster/test_doctor.py
+        ("join-command",),  # tests/system/cluster/test_join_command.py
+        ("doctor",),  # tests/system/cluster/test_doctor.py
     }  # fmt: skip
     others |= {path for path in ALL if path[0] == "branch"}  # test_branches.py
     others |= {path for path in ALL if path[0] == "fleet"}  # test_fleet.py

@@ -34,7 +34,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import SyncObjState, sync_obj_setti
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
-from tests.simulation.disk import Disk
+from tests.simulation.raft.disk import Disk
 
 M = TypeVar("M", bound=Message)
 VOTERS = ("a", "b", "c")

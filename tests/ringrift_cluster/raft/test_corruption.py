@@ -238,7 +238,7 @@ SNAPSHOT = ("snap",)
 MISMATCH = ("raft recover",)
 
 #: Case name -> (sample, damage, values that the error must mention, or SAME if nothing is lost). The full messages are
-#: in tests/snapshots.
+#: in tests/docs/snapshots.
 CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
     # The journal after a clean shutdown
     "journal empty": ("stopped", cut(journal_of, 0), JOURNAL),

@@ -10,7 +10,7 @@ from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, RequestVote, Vote
 from statemachine.replica import Proposed
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
-from tests.simulation.disk import Disk
+from tests.simulation.raft.disk import Disk
 from tests.support.messages import naming
 
 

@@ -15,7 +15,7 @@ from ringrift_cluster.raft.messages import (
     Vote,
 )
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
-from tests.simulation.disk import Disk
+from tests.simulation.raft.disk import Disk
 from tests.support.messages import naming
 
 

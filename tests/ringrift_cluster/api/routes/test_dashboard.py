@@ -1,4 +1,4 @@
-"""Tests of serving the dashboard's files. The dashboard's behaviour is tested in tests/dashboard."""
+"""Tests of serving the dashboard's files. The dashboard's behaviour is tested in tests/system/dashboard."""
 
 from __future__ import annotations
 

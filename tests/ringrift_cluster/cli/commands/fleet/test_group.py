@@ -1,4 +1,4 @@
-"""Tests `ringrift-node fleet` against a server. SSH operations are tested in tests/cluster/test_fleet.py."""
+"""Tests `ringrift-node fleet` against a server. SSH operations are tested in tests/system/cluster/test_fleet.py."""
 
 from __future__ import annotations
 

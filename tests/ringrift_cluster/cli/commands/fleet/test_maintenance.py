@@ -1,6 +1,6 @@
 """Tests the guards of the `fleet` maintenance commands against a served state and machines without SSH or processes.
 
-tests/cluster/test_fleet_lifecycle.py runs the commands on real machines.
+tests/system/cluster/test_fleet_lifecycle.py runs the commands on real machines.
 """
 
 from __future__ import annotations

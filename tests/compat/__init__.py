@@ -1,0 +1,1 @@
+"""Compatibility with earlier releases: their logs, interfaces and data, and rolling upgrades."""

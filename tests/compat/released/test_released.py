@@ -1,0 +1,94 @@
+"""What a released version offered is offered, and what it stored opens whole."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.compat.released.interface import lost, metrics, offered
+from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.preloaded import run_cli
+
+RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
+
+
+def rows(directory):
+    """Return all tables of a stopped node's data directory."""
+    dump = run_cli("state", "dump", "--json", "--data-dir", str(directory))
+    assert dump.returncode == 0, dump.stderr
+    return json.loads(dump.stdout)["tables"]
+
+
+def changed(old, new, where=""):
+    """What an earlier dump says and a later one does not say in the same way; more may be said."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for key, value in old.items():
+            if key in new:
+                yield from changed(value, new[key], f"{where}/{key}")
+            else:
+                yield f"{where}/{key} is gone"
+    elif old != new:
+        yield f"{where}: {old!r} is {new!r}"
+
+
+@pytest.fixture(scope="module", params=RELEASES, ids=lambda path: path.name)
+def release(request):
+    return request.param
+
+
+@pytest.fixture
+def data(release, tmp_path):
+    with tarfile.open(release / "data.tar.xz") as packed:
+        # Python before 3.11.4 has no extraction filters; later versions warn if none is given.
+        packed.extractall(tmp_path, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
+    return tmp_path
+
+
+@pytest.fixture
+def voter(data):
+    """The voter of that release, started by this one, at the addresses of today."""
+    http, raft = free_ports(2)
+    node = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, data / "v1", "voter", 0)
+    node.start()
+    yield node
+    if node.alive:
+        node.kill()
+
+
+@pytest.mark.cluster
+def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release, data, voter):
+    eventually(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)
+    (cluster,) = json.loads((release / "rows.json").read_text())["cluster"].values()
+    assert voter.get("/status")["feature_level"] == cluster["feature_level"]
+    item = {"work_id": "later", "work_type": "games", "template": "games", "params": {"games": "3"}}
+    voter.post("/work/add", item).raise_for_status()
+    assert voter.get("/work/real")["work"]["counts"] == {"games": 3, "positions": 21}
+    # The voter's own agent may have taken it already.
+    assert voter.get("/work/later")["work"]["status"] in ("pending", "claimed", "running", "completed")
+    wanted = json.loads((release / "interface.json").read_text())
+    now = offered()
+    now["metrics"] = {*now["metrics"], *metrics(httpx.get(f"{voter.url}/metrics").text)}
+    assert [*lost(wanted, now)] == []
+
+
+def test_every_row_that_a_release_stored_is_there(release, data):
+    wanted = json.loads((release / "rows.json").read_text())
+    assert [*changed(wanted, rows(data / "v1"))] == []
+
+
+def test_a_backup_of_a_release_becomes_a_cluster(data):
+    result = run_cli(
+        "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"
+    )
+    assert result.returncode == 0, result.stderr
+    assert rows(data / "anew")["work"]["real"]["status"] == "completed"
+
+
+def test_the_comparisons_notice_what_is_gone():
+    old = {"commands": {"work add": ["--id", "--count"]}, "metrics": ["up", "down"]}
+    new = {"commands": {"work add": ["--id"]}, "metrics": ["up"]}
+    assert [*lost(old, new)] == ["commands: work add: --count", "metrics: down"]
+    assert [*lost(old, {"commands": {}, "metrics": ["down", "up"]})] == ["commands: work add"]
+    assert [*changed({"a": {"b": 1, "c": 2}}, {"a": {"b": 3, "d": 4}})] == ["/a/b: 1 is 3", "/a/c is gone"]

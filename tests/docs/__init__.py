@@ -1,0 +1,1 @@
+"""Checks of the manual, generators of the reference pages, and snapshots of messages."""

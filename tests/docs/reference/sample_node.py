@@ -1,0 +1,19 @@
+"""Reads the self-description of an in-process node."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from tests.compat.released.interface import answers
+
+PATHS = ("/openapi.json", "/metrics")
+
+
+@cache
+def responses() -> dict[str, str]:
+    """Return the response of a voter with a GPU and some work, by path."""
+    with tempfile.TemporaryDirectory() as directory:
+        return dict(zip(PATHS, asyncio.run(answers(Path(directory), *PATHS)), strict=True))

@@ -1,0 +1,62 @@
+"""The committed reference pages match the code, and everything that they list has a description."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from msgspec import Struct
+
+from ringrift_cluster.monitoring.alert_kinds import ALERT_KINDS
+from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
+from statemachine.settings.cluster import Timing
+from tests.docs.reference import DIRECTORY, PAGES, render
+from tests.docs.reference.markdown import MissingDescriptionError, docstring, table
+from tests.docs.reference.source import field_comments
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+@pytest.fixture(scope="module")
+def source() -> str:
+    packages = ("ringrift_cluster", "statemachine", "executors")
+    return "\n".join(path.read_text("utf-8") for package in packages for path in (ROOT / package).rglob("*.py"))
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_page_is_current(name: str) -> None:
+    is_current = (DIRECTORY / name).read_text(encoding="utf-8") == render(name)
+    assert is_current, f"docs/reference/{name} is stale; run make reference"
+
+
+def test_a_missing_description_is_an_error() -> None:
+    class Undescribed(Struct):
+        size: int
+
+    assert field_comments(Timing).keys() == set(Timing.__struct_fields__)
+    with pytest.raises(MissingDescriptionError):
+        table(("Field", "Description"), [("size", field_comments(Undescribed).get("size", ""))])
+    with pytest.raises(MissingDescriptionError):
+        docstring(Undescribed.__doc__, "Undescribed")
+
+
+def test_every_alert_kind_is_described(source: str) -> None:
+    assert set(re.findall(r'Alarm\.of\(\s*"(\w+)"', source)) - ALERT_KINDS.keys() == set()
+    assert [kind for kind in ALERT_KINDS if source.count(f'"{kind}"') < 2] == []
+
+
+def test_every_metric_of_a_node_part_is_described(source: str) -> None:
+    bodies = re.findall(r"    def _?\w*metrics\(self\) -> \w+\[str, float\]:\n((?:        .*\n)+)", source)
+    assert set(re.findall(r'"([a-z]+_\w+)"[]:]', "".join(bodies))) == PROCESS_METRICS.keys()
+
+
+def test_every_page_that_the_source_names_exists(source: str) -> None:
+    pages = set(re.findall(r"\bdocs/[\w/-]+\.md", source))
+    assert pages
+    assert {page for page in pages if not (ROOT / page).is_file()} == set()
+
+
+def test_the_navigation_lists_every_page_once() -> None:
+    listed = re.findall(r"- ([\w/-]+\.md)$", (ROOT / "mkdocs.yml").read_text(), flags=re.MULTILINE)
+    assert sorted(listed) == sorted(str(page.relative_to(ROOT / "docs")) for page in (ROOT / "docs").rglob("*.md"))

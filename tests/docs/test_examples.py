@@ -1,0 +1,138 @@
+"""The README's engine, the first job and the Python client examples run as documented."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ringrift_cluster.client import Client
+from tests.support.cluster import TestCluster, eventually
+from tests.support.preloaded import run_cli
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = ROOT / "docs" / "training" / "python-client.md"
+PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
+
+
+@pytest.mark.cluster
+def test_every_example_runs_beside_the_worker_that_the_page_shows(tmp_path: Path) -> None:
+    (worker,) = (program for program in PROGRAMS if "work_claim" in program)
+    others = [program for program in PROGRAMS if program != worker]
+    assert len(others) >= 4
+    cluster = TestCluster(tmp_path, voters=1, followers=0, cpu_slots=0)
+    try:
+        cluster.start()
+
+        def begin(program: str) -> subprocess.Popen[str]:
+            code = program.replace("127.0.0.1:8770", cluster.leader().url)
+            return subprocess.Popen(
+                [sys.executable, "-c", code], text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            )
+
+        working = begin(worker)
+        try:
+            printed = []
+            for program in others:
+                running = begin(program)
+                try:
+                    printed.append(running.communicate(timeout=60)[0])
+                finally:
+                    running.kill()
+                assert running.returncode == 0, printed[-1]
+            assert working.poll() is None, working.communicate()[0]
+        finally:
+            working.kill()
+            working.communicate()
+    finally:
+        cluster.stop()
+    text = "\n".join(printed)
+    assert "WorkCompleted {'games': 3}" in text
+    assert "not_found" in text
+
+
+@pytest.mark.cluster
+def test_the_first_job_completes(tmp_path: Path) -> None:
+    page = (ROOT / "docs" / "tutorials" / "demo.md").read_text(encoding="utf-8")
+    (commands,) = re.findall(r"^    ringrift-node settings set template/hello.*?work show hello-1", page, re.M | re.S)
+    setting, _, last = commands.rpartition("\n")
+    cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)
+    try:
+        cluster.start()
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = {**os.environ, "PATH": path, "RINGRIFT_API": cluster.leader().url}
+
+        def run(script: str) -> str:
+            return subprocess.check_output(["bash", "-ec", script], text=True, env=environment, timeout=60)
+
+        run(setting)
+        eventually(lambda: cluster.leader().get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+        shown = run(last)
+    finally:
+        cluster.stop()
+    assert "games=5" in shown
+
+
+@pytest.mark.cluster
+def test_the_rest_submission_of_the_readme_completes(tmp_path: Path) -> None:
+    if not shutil.which("curl"):
+        pytest.skip("curl is not installed")
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    (script,) = re.findall(r"^ringrift-node settings set template/hello.*?state dump$", readme, re.M | re.S)
+    cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)
+    try:
+        cluster.start()
+        node = cluster.leader()
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = {**os.environ, "PATH": path, "RINGRIFT_API": node.url}
+        script = script.replace("http://127.0.0.1:8770", node.url)
+        subprocess.run(["bash", "-ec", script], env=environment, timeout=60, check=True)
+        eventually(lambda: node.get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+    finally:
+        cluster.stop()
+
+
+#: An engine for a toy game in which a model is a number and the larger number wins more often.
+ENGINE = {
+    "init.py": """open(options["--out"], "w").write("0")""",
+    "play.py": """
+games = (f"{options['--seed']} {n}\\n" for n in range(int(options["--games"])))
+open(options["--out"], "w").writelines(games)""",
+    "train.py": """
+games = [line for path in open(options["--games"]).read().split() for line in open(path)]
+open(options["--out"], "w").write(str(int(open(options["--init"]).read()) + 1))
+print(len(games), "games")""",
+    "match.py": """
+a, b = (int(open(path).read()) for path in sys.argv[1:3])
+games = int(options["--games"])
+wins = games * (2 if a == b else 3 if a > b else 1) // 4
+print(f"{wins} won, {games - wins} lost, 0 drawn")""",
+}
+
+
+@pytest.mark.cluster
+def test_the_engine_of_the_readme_gets_a_better_model(tmp_path: Path) -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    (stages,) = re.findall(r"^ *```toml\n(.*?)^ *```", readme, re.DOTALL | re.M)
+    project = tmp_path / "othello"
+    project.mkdir()
+    (project / "ringrift.toml").write_text(stages)
+    for name, code in ENGINE.items():
+        (project / name).write_text(f"import sys\noptions = dict(zip(sys.argv, sys.argv[1:]))\n{code}\n")
+    cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=2)
+    try:
+        cluster.start()
+        url = cluster.leader().url
+        adopted = run_cli("workload", "adopt", str(project), "--api", url)
+        assert adopted.returncode == 0, adopted.stdout + adopted.stderr
+        with Client(url) as client:
+            eventually(
+                lambda: any(one.parent and one.promoted_at_ms for one in client.models().models), "a promotion", 60
+            )
+    finally:
+        cluster.stop()

@@ -1,0 +1,1 @@
+"""Tests with real outside software, such as KataGo, Slurm and other Python versions."""

@@ -1,4 +1,0 @@
-"""Fault injection on real node processes in network namespaces, with a checker for the client history.
-
-python -m tests.nemesis [SCENARIO ...] [--seconds 15] [--seed 1]    (root; `make nemesis`)
-"""

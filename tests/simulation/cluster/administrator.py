@@ -1,0 +1,215 @@
+"""The administrator: uploads code, backs up and restores the cluster, and follows the advice of alerts."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from executors.storage.metadata import OrphanedCopy
+from ringrift_cluster.cli.commands import orphan_survey
+from statemachine import queries
+from statemachine.commands import Command
+from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
+from statemachine.commands.branches import EndBranch
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.peers import DrainPeer, RemovePeer
+from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.nodes.rentals import untracked_machines
+from statemachine.query_results import Alarm
+from statemachine.schema.artifacts import TRAINING_STATE
+from statemachine.schema.models import ModelStatus
+from statemachine.settings import Machine, Rented
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.types import Evidence
+from statemachine.work import project_versions
+from tests.simulation.cluster.oracle.spending import SpendingOracle
+from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.programs import Programs, Weights
+from tests.simulation.cluster.scenario import CONFIGS, PROJECT
+from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.units import MINUTE_MS
+from tests.simulation.cluster.world import World
+from tests.support.state_machine import digest_of, setting
+
+REASON = "the administrator asked for it"
+#: The time for which an alert is active before the administrator responds, and between two responses.
+RESPONSE_MS = 40 * MINUTE_MS
+
+
+class Administrator:
+    def __init__(
+        self, world: World, storage: Storage, programs: Programs, training: TrainingOracle, spending: SpendingOracle
+    ) -> None:
+        self._world = world
+        self._storage = storage
+        self._programs = programs
+        self._training = training
+        self._spending = spending
+        self._backup: StateMachine | None = None
+        #: Called after each restore.
+        self.restore_observers: list[Callable[[], None]] = []
+        #: The time since which each kind of alert has been waiting for a response.
+        self._waiting_since_ms: dict[str, int] = {}
+        self._responses: dict[str, Callable[[], None]] = {
+            "orphaned_files": self._register_orphans,
+            "training_state_unavailable": self._give_up_lost_states,
+            "unserved_champion": self._replace_lost_champions,
+            "no_program": self._upload_lost_code,
+            "unknown_machines": self._terminate_unknown_machines,
+            "idle_machines": self._terminate_idle_machines,
+        }
+
+    def _send(self, command: Command) -> bool:
+        is_accepted = self._world.cluster.accepts(command)
+        self._world.record_event(f"{'' if is_accepted else 'refused '}{type(command).__name__}", command)
+        return is_accepted
+
+    def _upload(self, digest: str, kind: str, config: str = "") -> None:
+        self._storage.store(self._world.machines["voter"], [digest])
+        self._send(RegisterArtifact(digest, 1_000, kind, config, "voter"))
+
+    # --- Routine work -------------------------------------------------------------------------------
+
+    def raise_feature_level(self) -> None:
+        self._send(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+
+    def upload_new_code(self) -> None:
+        state = self._world.state
+        version = ProjectVersion(digest_of(f"code {self._world.next_serial()}"))
+        self._upload(version.digest, project_versions.PROJECT)
+        project = state.project(PROJECT) or ProjectVersions((version,), version.digest)
+        project = project_versions.add_and_select_version(project, version, project_versions.versions_in_use(state))
+        self._send(setting(f"project/{PROJECT}", project))
+
+    def back_up(self) -> None:
+        self._backup = self._world.cluster.back_up()
+
+    def restore(self) -> None:
+        """Restore the last backup. The nodes restart, and keep their disks."""
+        if self._backup is None:
+            return
+        self._world.record_event("restore", f"of the backup at {self._backup.state.now_ms // MINUTE_MS} min")
+        self._world.cluster.restore(self._backup)
+        self._backup = None
+        for machine in self._world.machines.values():
+            if machine.is_on:
+                machine.power_off()
+                machine.power_on()
+        for observe in self.restore_observers:
+            observe()
+        self._world.schedule(self._world.rng.choice((4, 10, 30)), self._finish_restore)
+
+    def _finish_restore(self) -> None:
+        """Follow the steps of the manual after a restore."""
+        self._retire_destroyed_nodes()
+        self._register_orphans()
+
+    def undrain_nodes(self) -> None:
+        for name, peer in self._world.state.peers.items():
+            machine = self._world.machines.get(name)
+            if peer.draining and machine is not None and machine.is_permanent:
+                self._send(DrainPeer(name, False))
+
+    def shut_down(self) -> None:
+        """End all branches and stop self-play. Training, tests and rented machines must then end by themselves."""
+        state = self._world.state
+        for key, config in list(state.configs().items()):
+            if key in state.branches:
+                self._send(EndBranch(key, "cancelled", REASON))
+            else:
+                self._send(setting(f"config/{key}", replace(config, selfplay=replace(config.selfplay, stock=0))))
+
+    # --- Responses to alerts ------------------------------------------------------------------------
+
+    def respond_to_alerts(self, alerts: Sequence[Alarm]) -> None:
+        now_ms = self._world.now_ms
+        self._waiting_since_ms = {alert.kind: self._waiting_since_ms.get(alert.kind, now_ms) for alert in alerts}
+        for kind, respond in self._responses.items():
+            if now_ms - self._waiting_since_ms.get(kind, now_ms) >= RESPONSE_MS:
+                del self._waiting_since_ms[kind]
+                self._world.record_event("response", kind)
+                respond()
+
+    def _retire_destroyed_nodes(self) -> None:
+        for name in sorted(self._world.state.peers.keys() - self._world.machines.keys()):
+            self._send(RemovePeer(name, REASON))
+
+    def _register_orphans(self) -> None:
+        """Run `artifacts register`, and the `models promote` commands that it prints."""
+        world = self._world
+        copies: dict[str, dict[str, OrphanedCopy]] = defaultdict(dict)
+        for name, machine in world.machines.items():
+            if machine.is_on and name in world.state.peers and world.state.peers[name].orphans:
+                for digest, metadata in machine.disk.orphans.items():
+                    copies[digest][name] = OrphanedCopy(digest, 1_000, 0, metadata)
+        level = world.state.cluster.feature_level
+        files = orphan_survey.select_files_to_register(map(orphan_survey.merge_orphan_copies, copies.values()), level)
+        commands = orphan_survey.build_registration_commands(files, level)
+        for command in commands:
+            world.cluster.apply(command)
+        for command in commands:
+            if command.status is ModelStatus.CHAMPION:
+                self._promote(command.config, command.digest)
+
+    def _promote(self, config: str, model: str) -> bool:
+        champion = queries.champion_digest(self._world.state, config)
+        return champion != model and self._send(
+            PromoteModel(config, model, champion, Evidence("operator", note=REASON))
+        )
+
+    def _give_up_lost_states(self) -> None:
+        self._retire_destroyed_nodes()
+        state = self._world.state
+        for key in state.configs():
+            digests = [digest for _, digest in state.index.artifacts.get((TRAINING_STATE, key), ())]
+            for digest in digests:
+                if not self._world.is_stored(digest):
+                    self._send(RemoveArtifacts(REASON, (digest,)))
+
+    def _replace_lost_champions(self) -> None:
+        self._retire_destroyed_nodes()
+        world = self._world
+        for key in list(world.state.configs()):
+            champion, *formers = queries.champion_history(world.state, key) or [""]
+            champion = queries.champion_digest(world.state, key)
+            if not champion or world.is_stored(champion):
+                continue
+            former = next((model for model in formers if world.is_stored(model) and model in world.state.artifacts), "")
+            if key not in CONFIGS:
+                self._send(EndBranch(key, "cancelled", REASON))
+            elif former:
+                self._send(RollbackModel(key, former, champion, REASON))
+            else:
+                self._import_champion(key)
+
+    def _import_champion(self, key: str) -> None:
+        model = digest_of(f"imported model {self._world.next_serial()}")
+        self._programs.weights[model] = Weights()
+        self._upload(model, "model", key)
+        if self._promote(key, model):
+            self._training.start_new_line(key, model)
+
+    def _upload_lost_code(self) -> None:
+        project = self._world.state.project(PROJECT)
+        if project is not None:
+            self._upload(project.selected, project_versions.PROJECT)
+
+    def _terminate_unknown_machines(self) -> None:
+        state = self._world.state
+        for name in untracked_machines(state.rentals, state.machines()):
+            self._terminate(name)
+
+    def _terminate_idle_machines(self) -> None:
+        for name, machine in list(self._world.state.machines().items()):
+            if machine.rented and not machine.rented.ending and not self._world.state.index.live_jobs_of(name):
+                self._terminate(name)
+
+    def _terminate(self, name: str) -> None:
+        """Run `fleet terminate`."""
+        machine = self._world.state.machines().get(name, Machine())
+        rented = replace(machine.rented or Rented(type=""), ending=REASON)
+        self._spending.requested_terminations.add(name)
+        self._send(setting(f"machine/{name}", replace(machine, rented=rented)))

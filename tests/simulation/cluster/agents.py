@@ -1,0 +1,194 @@
+"""The agent of each node: it joins the cluster, sends heartbeats, and runs the jobs that are committed for it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S
+from statemachine.artifacts import last_copies
+from statemachine.cluster.tokens import node_token_name
+from statemachine.commands.gangs import ReportMemberReady
+from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob, SaveCheckpoint
+from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats
+from statemachine.commands.tokens import RedeemToken
+from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
+from statemachine.types import Beat
+from statemachine.work import checkpoints
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.machines import Defect, Machine, Process
+from tests.simulation.cluster.programs import Programs
+from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.units import STEP_MS
+from tests.simulation.cluster.world import World
+from tests.support.state_machine import digest_of
+
+CHECKPOINT_MINUTES = 5
+
+
+class Agents:
+    def __init__(self, world: World, storage: Storage, programs: Programs) -> None:
+        self._world = world
+        self._cluster = world.cluster
+        self._storage = storage
+        self._programs = programs
+        #: The chance that a running program fails in one step.
+        self.failure_chance = 0.0
+        #: Called with each job whose program starts.
+        self.start_observers: list[Callable[[Job], None]] = []
+
+    def step(self) -> None:
+        machines = [machine for machine in list(self._world.machines.values()) if machine.is_on]
+        connected = [machine for machine in machines if self._connect(machine)]
+        if connected:
+            self._cluster.apply(RecordHeartbeats(tuple(map(self._build_heartbeat, connected))))
+        for machine in connected:
+            self._reconcile_jobs(machine)
+        self._storage.run_services(connected)
+
+    def hand_over(self, machine: Machine) -> None:
+        """Stop a node's jobs, upload its last copies and leave, as an ephemeral node does on SIGTERM."""
+        if not machine.is_on or machine.name not in self._world.state.peers or not self._has_valid_token(machine):
+            return
+        for job in self._list_live_jobs(machine):
+            self._stop_job(machine, job)
+        for artifact in last_copies.last_copies_on_node(self._world.state, machine.name):
+            if artifact.digest in machine.disk.files:
+                self._storage.upload_to_durable_node(artifact.digest)
+        self._cluster.apply(LeavePeer(machine.name, machine.incarnation, "handover"))
+
+    # --- Membership ---------------------------------------------------------------------------------
+
+    def _connect(self, machine: Machine) -> bool:
+        """Obtain a token and register the node if necessary. Return whether the node is a member of the cluster."""
+        if not self._has_valid_token(machine) and not self._redeem_join_token(machine):
+            machine.processes.clear()
+            return False
+        if machine.stops_before_joining:
+            machine.power_off()
+            return False
+        peer = self._world.state.peers.get(machine.name)
+        if peer is not None and not peer.left and peer.incarnation == machine.incarnation:
+            return True
+        join = JoinEphemeralPeer if machine.is_ephemeral else JoinPeer
+        boot_id, address = f"boot-{machine.incarnation}", f"http://{machine.name}"
+        return self._cluster.accepts(
+            join(machine.name, machine.incarnation, boot_id, machine.role, address, machine.facts)
+        )
+
+    def _has_valid_token(self, machine: Machine) -> bool:
+        if not machine.join_token:
+            return True  # The node has the root token.
+        token = self._world.state.tokens.get(node_token_name(machine.name))
+        return token is not None and not token.ended and token.sha256 == machine.token_digest
+
+    def _redeem_join_token(self, machine: Machine) -> bool:
+        digest = digest_of(f"token {self._world.next_serial()}")
+        if not self._cluster.accepts(RedeemToken(machine.join_token, machine.name, digest)):
+            return False
+        machine.token_digest = digest
+        return True
+
+    def _build_heartbeat(self, machine: Machine) -> Beat:
+        failed_builds = machine.failed_builds.items()
+        lacking = {version: "the build failed" for version, (_, at_ms) in failed_builds if self._world.now_ms < at_ms}
+        has_changed = lacking != (self._world.state.peers[machine.name].programs or {})
+        return Beat(machine.name, machine.incarnation, programs=lacking if has_changed else None)
+
+    # --- Jobs ---------------------------------------------------------------------------------------
+
+    def _list_live_jobs(self, machine: Machine) -> list[Job]:
+        state = self._world.state
+        return [state.jobs[name] for name in state.index.live_jobs_of(machine.name)]
+
+    def _reconcile_jobs(self, machine: Machine) -> None:
+        fences = {job.job: job.fence for job in self._list_live_jobs(machine)}
+        machine.processes = {name: run for name, run in machine.processes.items() if fences.get(name) == run.fence}
+        for name in fences:
+            # The report about an earlier job can change this one, if both belong to a gang.
+            job = self._world.state.jobs[name]
+            if job.actual not in LIVE_JOB:
+                continue
+            if job.desired is Desired.STOP:
+                self._stop_job(machine, job)
+            elif job.actual is not Actual.RUNNING:
+                self._prepare_job(machine, job)
+            elif name in machine.processes:
+                self._run_program(machine, job)
+            else:
+                self._fail_job(machine, job, "lost", "the process no longer exists")
+
+    def _prepare_job(self, machine: Machine, job: Job) -> None:
+        state = self._world.state
+        work = state.work[job.work]
+        if job.actual is Actual.PENDING:
+            self._cluster.apply(ReportJob(job.job, job.fence, "starting"))
+        if machine.defect is Defect.HANGS:
+            return
+        if job.version and (machine.defect is Defect.CANNOT_BUILD or not self._storage.fetch(machine, job.version)):
+            self._release_unbuilt_job(machine, job, job.version)
+            return
+        if not all(self._storage.fetch(machine, digest) for digest in work.reads):
+            self._fail_job(machine, job, "infrastructure", "cannot fetch an input")
+            return
+        retained = (checkpoint.digest for checkpoint in checkpoints.retained_checkpoints(state, work))
+        checkpoint = next((digest for digest in retained if self._storage.fetch(machine, digest)), "")
+        if job.gang and not job.gang.may_start:
+            if not job.gang.ready:
+                self._cluster.apply(ReportMemberReady(job.job, job.fence, checkpoint, "127.0.0.1", 29400))
+            return
+        duration_ms = self._programs.draw_duration_ms(job)
+        if self._cluster.accepts(ReportJob(job.job, job.fence, "running")):
+            machine.processes[job.job] = Process(job.fence, duration_ms, duration_ms // (2 if checkpoint else 1))
+            for observe in self.start_observers:
+                observe(job)
+
+    def _release_unbuilt_job(self, machine: Machine, job: Job, version: str) -> None:
+        failures, retry_at_ms = machine.failed_builds.get(version, (0, 0))
+        if retry_at_ms <= self._world.now_ms:
+            delay_ms = int(1_000 * min(INITIAL_RETRY_DELAY_S * 2**failures, MAX_RETRY_DELAY_S))
+            machine.failed_builds[version] = (failures + 1, self._world.now_ms + delay_ms)
+        self._cluster.apply(RecordHeartbeats((self._build_heartbeat(machine),)))
+        self._cluster.apply(ReleaseJob(job.job, job.fence, "cannot prepare the project"))
+
+    def _run_program(self, machine: Machine, job: Job) -> None:
+        process = machine.processes[job.job]
+        process.remaining_ms -= STEP_MS
+        machine.worked_at_ms = self._world.now_ms
+        if self._world.rng.random() < self.failure_chance:
+            self._fail_job(machine, job, "user", "the program failed")
+        elif process.remaining_ms <= 0:
+            self._report_result(machine, job, self._programs.build_result(job, self._world.state.work[job.work]))
+        elif job.work_type == "training" and not job.rank and self._world.is_due_every(CHECKPOINT_MINUTES):
+            self._save_checkpoint(machine, job)
+
+    def _save_checkpoint(self, machine: Machine, job: Job) -> None:
+        digest = digest_of(f"checkpoint {self._world.next_serial()}")
+        self._storage.store(machine, [digest])
+        if self._cluster.accepts(SaveCheckpoint(job.job, job.fence, digest, 1_000)):
+            self._storage.upload(digest, checkpoints.upload_targets(self._world.state, digest))
+
+    def _stop_job(self, machine: Machine, job: Job) -> None:
+        if job.actual is not Actual.RUNNING:
+            self._cluster.apply(ReleaseJob(job.job, job.fence, "the job was stopped before it started"))
+            return
+        process = machine.processes.get(job.job)
+        share = 1 - process.remaining_ms / process.total_ms if process else 0.0
+        result = self._programs.build_partial_result(job, self._world.state.work[job.work], share)
+        if result is None:
+            self._fail_job(machine, job, "stopped", "the job was stopped")
+        else:
+            self._report_result(machine, job, result)
+
+    def _report_result(self, machine: Machine, job: Job, result: CompleteJob) -> None:
+        digests = [output.digest for output in result.outputs]
+        self._storage.store(machine, digests)
+        if machine.is_ephemeral and not all(map(self._storage.upload_to_durable_node, digests)):
+            self._fail_job(machine, job, "infrastructure", "cannot upload the job's outputs")
+            return
+        del machine.processes[job.job]
+        if not self._cluster.accepts(result):
+            self._world.findings.report(Rule.CONSISTENCY, f"the result of the live job {job.job} was refused")
+
+    def _fail_job(self, machine: Machine, job: Job, error_class: str, error: str) -> None:
+        machine.processes.pop(job.job, None)
+        self._cluster.apply(FailJob(job.job, job.fence, error_class, error))

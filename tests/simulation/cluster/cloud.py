@@ -1,0 +1,167 @@
+"""A provider of rented machines with its own bill, and the real autoscaler that calls it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from ringrift_cluster.autoscaler.instances import ProviderInstance
+from ringrift_cluster.autoscaler.offers import MachineOffer
+from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed
+from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.security.secret_text import hash_secret
+from ringrift_cluster.supervise import TaskReport
+from statemachine.replica import NoLeader, ReplicaError
+from statemachine.state import State
+from tests.simulation.cluster.machines import Machine, build_facts
+from tests.simulation.cluster.units import HOUR_MS, STEP_MS
+from tests.simulation.cluster.world import World
+
+#: Only rented machines are offered with this much GPU memory.
+OFFERED_GIB = 24
+OFFER = MachineOffer("l4", 100, build_facts("offer", gpus=1, gpu_gib=OFFERED_GIB))
+BOOT_MINUTES = 2
+
+
+@dataclass
+class Invoice:
+    """What the provider charges for one machine."""
+
+    machine: Machine
+    #: The ID of the cluster that launched the machine.
+    cluster_id: str
+    launched_at_ms: int
+    cents: float = 0
+
+
+class Provider:
+    """The provider's side of the protocol. A call that fails may still have taken effect."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: The invoice of every machine that was ever launched, by name.
+        self.invoices: dict[str, Invoice] = {}
+        self.failure_chance = 0.0
+        #: The GPUs that the machines really have.
+        self.delivered_gpus = 1
+        self.delivered_gib: float = OFFERED_GIB
+        #: Called with each machine before the autoscaler terminates it.
+        self.termination_observers: list[Callable[[Machine], None]] = []
+
+    def list_machines(self) -> list[Machine]:
+        return [machine for machine in self._world.machines.values() if machine.is_rented]
+
+    def charge_step(self) -> None:
+        for machine in self.list_machines():
+            self.invoices[machine.name].cents += OFFER.cents * STEP_MS / HOUR_MS
+
+    async def types(self) -> list[MachineOffer]:
+        return [OFFER]
+
+    async def list(self) -> Sequence[ProviderInstance]:
+        self._fail_at_random()
+        return [ProviderInstance(machine.name, machine.name) for machine in self.list_machines()]
+
+    async def create(self, request: LaunchRequest) -> ProviderInstance:
+        world = self._world
+        self._fail_at_random()
+        join_token = world.state.index.tokens.get(hash_secret(request.join_token))
+        machine = Machine(
+            request.name,
+            build_facts(request.name, gpus=self.delivered_gpus, gpu_gib=self.delivered_gib),
+            is_rented=True,
+            join_token=join_token.name if join_token else "unknown",
+            is_on=False,
+            stops_before_joining=world.rng.random() < self.failure_chance,
+        )
+        world.machines[machine.name] = machine
+        self.invoices[machine.name] = Invoice(machine, world.cluster.cluster_id, world.now_ms)
+        world.schedule(BOOT_MINUTES, machine.power_on)
+        world.record_event("launch", machine.name)
+        self._fail_at_random()
+        return ProviderInstance(machine.name, machine.name)
+
+    async def destroy(self, instance: ProviderInstance) -> None:
+        self._fail_at_random()
+        if machine := self._world.machines.get(instance.name):
+            self._world.record_event("termination", machine.name)
+            for observe in self.termination_observers:
+                observe(machine)
+            del self._world.machines[machine.name]
+        self._fail_at_random()
+
+    def _fail_at_random(self) -> None:
+        if self._world.rng.random() < self.failure_chance:
+            raise ProviderFailed("the provider's API timed out")
+
+
+class LeaderReplica:
+    """The replica that the autoscaler of one leader uses. It fails once another leader has been elected."""
+
+    def __init__(self, world: World) -> None:
+        self._cluster = world.cluster
+        self._term = world.cluster.term
+
+    @property
+    def is_leader(self) -> bool:
+        return self._term == self._cluster.term
+
+    def status(self) -> SimpleNamespace:
+        return SimpleNamespace(
+            role="leader" if self.is_leader else "follower",
+            ready=True,
+            clock_ms=self._cluster.state.now_ms,
+            cluster_id=self._cluster.cluster_id,
+        )
+
+    async def read(self, query: Callable[[State], Any]) -> SimpleNamespace:
+        return SimpleNamespace(value=query(self._cluster.state))
+
+    async def propose(self, commands: Sequence[bytes]) -> SimpleNamespace:
+        if not self.is_leader:
+            raise NoLeader("the leader has failed")
+        results = self._cluster.apply_encoded(list(commands))
+        if self._cluster.count_leader_proposal():
+            raise NoLeader("the leader failed after the commit")
+        return SimpleNamespace(results=results)
+
+
+class Scaling:
+    """Polls the autoscaler of the current leader. A new leader starts without the memory of its predecessor."""
+
+    def __init__(self, world: World, provider: Provider, loop: asyncio.AbstractEventLoop) -> None:
+        self._world = world
+        self._provider = provider
+        self._loop = loop
+        self._start_autoscaler()
+
+    def _start_autoscaler(self) -> None:
+        world = self._world
+        self._replica: Any = LeaderReplica(world)
+        self._autoscaler = Autoscaler(
+            self._replica,
+            ClusterAccess(lambda: ("voter",), guarded=True),
+            provider=lambda command: self._provider,
+            monotonic_s=lambda: world.now_ms / 1_000,
+            fresh_name=partial(_format_serial, world),
+        )
+
+    def step(self) -> None:
+        if not self._replica.is_leader:
+            self._start_autoscaler()
+        self._loop.run_until_complete(self._poll())
+        self._provider.charge_step()
+
+    async def _poll(self) -> None:
+        with contextlib.suppress(ReplicaError, ProviderFailed):
+            await self._autoscaler.poll(TaskReport("scaling"))
+        await asyncio.sleep(0)  # Lets the provider calls run, which the poll starts as tasks.
+
+
+def _format_serial(world: World) -> str:
+    return f"{world.next_serial():08x}"

@@ -1,0 +1,144 @@
+"""The replicated state and the leader's controllers, with failovers, restores and a second replica."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter
+from collections.abc import Callable
+from itertools import islice
+
+from ringrift_cluster.controllers.manager import POLICIES, STALE_STATE_CODES
+from statemachine.commands import Command, command_problem, encode_command, unwrap_command
+from statemachine.commands.cluster import ConfigureVoters
+from statemachine.entries import decode_entry, encode_entry
+from statemachine.errors import Done, Rejected, Result
+from statemachine.machine import StateMachine
+from statemachine.types import VoterInfo
+from tests.simulation.cluster.findings import Findings, Rule
+from tests.simulation.cluster.units import STEP_MS
+from tests.support.fleet import Fleet
+from tests.support.snapshots import restore_from_snapshot
+
+VOTER = VoterInfo("voter", "voter:8771")
+#: Commands per proposal of a controller. Few, so that a failover often interrupts a decision.
+PROPOSAL_COMMANDS = 2
+#: A log entry advances the cluster clock by at most this time.
+TICK_MS = 2_000
+
+
+class SimulatedCluster(Fleet):
+    """A cluster whose log entries commit at once. `tests/simulation/raft` covers consensus."""
+
+    def __init__(self, rng: random.Random, findings: Findings, level: int) -> None:
+        self._rng = rng
+        self._findings = findings
+        self.cluster_id = self._new_id()
+        self.earlier_ids: list[str] = []
+        self.term = 1
+        self._passes = 0
+        #: A replica that loaded a snapshot, and has applied every entry since.
+        self._follower: StateMachine | None = None
+        #: Called with each accepted command, whoever proposed it.
+        self.observers: list[Callable[[Command], None]] = []
+        #: The number of accepted commands, by class name.
+        self.accepted: Counter[str] = Counter()
+        #: The number of proposals after which the leader fails, or None if no failure is planned.
+        self.proposals_until_failover: int | None = None
+        super().__init__(peers=0, level=level, profile=None)
+        self.apply(ConfigureVoters((VOTER,)))
+
+    def _new_id(self) -> str:
+        return f"{self._rng.getrandbits(96):024x}"
+
+    def apply(self, *commands: Command, step_ms: int = 0) -> list[Result]:
+        return super().apply(*commands, step_ms=step_ms)
+
+    def accepts(self, command: Command) -> bool:
+        """Propose a command, and return whether it took effect."""
+        return isinstance(self.apply(command)[0], Done)
+
+    def apply_encoded(self, commands: list[bytes], step_ms: int = 0) -> list[Result]:
+        self.elapsed_ms += step_ms
+        index = self.machine.index + 1
+        entry = decode_entry(encode_entry(self.term, self.elapsed_ms, commands))
+        results = self.machine.apply(index, self.term, entry)
+        if self.machine.internal_errors:
+            self._findings.report(Rule.CONSISTENCY, self.machine.last_internal_error)
+        if self._follower is not None:
+            self._follower.apply(index, self.term, entry)
+            if self._follower.chain != self.machine.chain:
+                self._findings.report(Rule.REPLICAS, f"the digests differ after entry {index}: {entry.commands}")
+                self._follower = None
+        for command, result in zip(entry.commands, results, strict=True):
+            if isinstance(result, Done):
+                self._notify_observers(unwrap_command(command))
+        return results
+
+    def _notify_observers(self, command: Command) -> None:
+        self.accepted[type(command).__name__] += 1
+        for observe in self.observers:
+            observe(command)
+
+    def advance_clock(self) -> None:
+        for _ in range(STEP_MS // TICK_MS):
+            self.apply_encoded([], TICK_MS)
+
+    def run_controllers(self) -> None:
+        """Run the controllers that are due. A failover drops the commands that the old leader has not proposed yet."""
+        self._passes += 1
+        for name, (policy, interval_s) in POLICIES.items():
+            if self._passes % math.ceil(interval_s * 1_000 / STEP_MS):
+                continue
+            commands = iter(policy(self.state))
+            while proposal := list(islice(commands, PROPOSAL_COMMANDS)):
+                self._propose_for_controller(name, proposal)
+                if self.count_leader_proposal():
+                    return
+
+    def _propose_for_controller(self, controller: str, commands: list[Command]) -> None:
+        for command in commands:
+            if problem := command_problem(encode_command(command)):
+                self._findings.report(Rule.CONSISTENCY, f"the controller {controller} cannot propose: {problem}")
+                return
+        for command, result in zip(commands, self.apply(*commands), strict=True):
+            if isinstance(result, Rejected) and result.code not in STALE_STATE_CODES:
+                self._findings.report(Rule.CONSISTENCY, f"{command} of the controller {controller}: {result}")
+
+    def count_leader_proposal(self) -> bool:
+        """Count a proposal of the leader. Return True if the leader has failed after it."""
+        if self.proposals_until_failover is None:
+            return False
+        self.proposals_until_failover -= 1
+        if self.proposals_until_failover > 0:
+            return False
+        self._elect_leader()
+        return True
+
+    def _elect_leader(self) -> None:
+        self.proposals_until_failover = None
+        self.term += 1
+        self.elapsed_ms = 0
+        self.apply()
+
+    def restart_follower(self) -> None:
+        """Replace the second replica with one that loads a snapshot of the leader's state."""
+        if self._follower is not None and _list_rows(self._follower) != _list_rows(self.machine):
+            self._findings.report(Rule.REPLICAS, "the rows of a replica that loaded a snapshot differ")
+        self._follower = restore_from_snapshot(self.machine)
+
+    def back_up(self) -> StateMachine:
+        return restore_from_snapshot(self.machine)
+
+    def restore(self, backup: StateMachine) -> None:
+        """Continue from a backup under a new cluster ID, as `ringrift-node restore` does."""
+        previous_id, self.cluster_id = self.cluster_id, self._new_id()
+        self.earlier_ids.append(previous_id)
+        backup.begin_new_cluster(self.cluster_id, VOTER, "restored", previous_id)
+        self.machine = restore_from_snapshot(backup)
+        self._follower = None
+        self._elect_leader()
+
+
+def _list_rows(machine: StateMachine) -> dict[str, dict[str, object]]:
+    return {name: dict(rows) for name, rows in machine.state.tables.items()}

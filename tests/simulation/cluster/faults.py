@@ -1,0 +1,93 @@
+"""The faults that happen to machines and to the leader."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.simulation.cluster.agents import Agents
+from tests.simulation.cluster.machines import GANG_NETWORK, Disk, Machine, build_facts
+from tests.simulation.cluster.scenario import POD_JOIN_TOKEN
+from tests.simulation.cluster.world import World
+
+#: The durations of outages in minutes. The longest exceeds the time for which a dead node stays listed.
+OUTAGE_MINUTES = (1, 4, 20, 45, 90, 150)
+
+
+class Faults:
+    def __init__(self, world: World, agents: Agents) -> None:
+        self._world = world
+        self._rng = world.rng
+        self._agents = agents
+        #: Each fault with the average number of minutes between two of its occurrences.
+        self._faults = (
+            (self._start_pod, 20),
+            (self._switch_off_machine, 70),
+            (self._lose_disk, 500),
+            (self._reclaim_rented_machine, 200),
+            (self._fail_leader, 40),
+        )
+
+    def inject_at_random(self) -> None:
+        for inject, mean_minutes in self._faults:
+            if self._world.is_due_at_random(mean_minutes):
+                inject()
+
+    def heal(self) -> None:
+        """Switch on every machine that is off because of an outage."""
+        for machine in self._world.machines.values():
+            if machine.is_permanent:
+                _end_outage(machine)
+
+    def _start_pod(self) -> None:
+        name = f"pod-{self._world.next_serial()}"
+        facts = build_facts(name, gpus=1, labels=self._rng.choice(((), (GANG_NETWORK,))))
+        pod = Machine(name, facts, is_ephemeral=True, join_token=POD_JOIN_TOKEN)
+        pod.stops_before_joining = self._rng.random() < 0.1
+        self._world.machines[name] = pod
+        self._world.record_event("pod", name)
+        self._world.schedule(self._rng.uniform(2, 60), partial(self._end_pod, pod))
+
+    def _end_pod(self, pod: Machine) -> None:
+        if self._rng.random() < 0.5:
+            self._world.record_event("handover", pod.name)
+            self._agents.hand_over(pod)
+        else:
+            self._world.record_event("pod lost", pod.name)
+        del self._world.machines[pod.name]
+
+    def _choose_follower(self) -> Machine | None:
+        """Choose a running permanent node. The voter stands for a quorum, which the other simulation puts at risk."""
+        machines = self._world.machines.values()
+        followers = [machine for machine in machines if machine.is_permanent and machine.role != "voter"]
+        running = [machine for machine in followers if machine.is_on]
+        return self._rng.choice(running) if running else None
+
+    def _switch_off_machine(self) -> None:
+        if machine := self._choose_follower():
+            minutes = self._rng.choice(OUTAGE_MINUTES)
+            self._world.record_event("outage", f"{machine.name} for {minutes} min")
+            machine.power_off()
+            self._world.schedule(minutes, partial(_end_outage, machine))
+
+    def _lose_disk(self) -> None:
+        """Replace the disk that holds a node's artifact store."""
+        if machine := self._choose_follower():
+            self._world.record_event("lost disk", machine.name)
+            machine.power_off()
+            machine.disk = Disk()
+            self._world.schedule(self._rng.choice(OUTAGE_MINUTES), partial(_end_outage, machine))
+
+    def _reclaim_rented_machine(self) -> None:
+        if rented := [name for name, machine in self._world.machines.items() if machine.is_rented]:
+            name = self._rng.choice(rented)
+            self._world.record_event("reclaim", name)
+            del self._world.machines[name]
+
+    def _fail_leader(self) -> None:
+        self._world.record_event("failover")
+        self._world.cluster.proposals_until_failover = self._rng.randint(1, 6)
+
+
+def _end_outage(machine: Machine) -> None:
+    if not machine.is_on:
+        machine.power_on()

@@ -1,0 +1,49 @@
+"""Collects the violated assertions of one run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+
+from tests.simulation.cluster.units import HOUR_MS
+
+
+class Rule(StrEnum):
+    """The assertions of the simulation."""
+
+    #: Training continues from the newest state that still exists, unless an operator asks for another one.
+    TRAINING = "training"
+    #: No needed file leaves an intact disk.
+    FILES = "files"
+    #: A replica that is restored from a snapshot stays identical.
+    REPLICAS = "replicas"
+    #: Every config produces a model, or an alert that names the cause, in time.
+    PROGRESS = "progress"
+    #: Spending is bounded and reported.
+    SPENDING = "spending"
+    #: No token, machine or running test is left behind.
+    LEFTOVERS = "leftovers"
+    #: The state is consistent, and no transition or controller fails.
+    CONSISTENCY = "consistency"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    rule: Rule
+    at_ms: int
+    description: str
+
+    def __str__(self) -> str:
+        return f"{self.at_ms / HOUR_MS:6.2f} h  {self.rule}: {self.description}"
+
+
+class Findings:
+    """The first violation of each rule. Later violations usually have the same cause."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self.by_rule: dict[Rule, Finding] = {}
+
+    def report(self, rule: Rule, description: str) -> None:
+        self.by_rule.setdefault(rule, Finding(rule, self._now_ms(), description))

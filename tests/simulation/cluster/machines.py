@@ -1,0 +1,94 @@
+"""The physical machines: their hardware, disks and processes. The cluster state only knows what their nodes report."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from executors.storage.metadata import ArtifactMetadata
+from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.types import Gpu, PeerFacts
+from tests.simulation.cluster.units import GIB
+
+GANG_NETWORK = "gang-network:east"
+STORAGE = "storage"
+
+
+class Defect(StrEnum):
+    """The ways in which a node is permanently bad, although it sends heartbeats."""
+
+    #: Rented machines have less GPU memory than their type offers, or no working GPU.
+    LACKS_OFFER = "lacks what it offered"
+    CANNOT_BUILD = "cannot build"
+    #: The preparation of every job hangs, as with a stalled download.
+    HANGS = "hangs"
+
+
+@dataclass
+class Disk:
+    """A node's artifact store."""
+
+    #: The stored files by digest, oldest first, each with the metadata next to it.
+    files: dict[str, ArtifactMetadata] = field(default_factory=dict)
+    #: The files that an earlier cluster stored and the current one does not list.
+    orphans: dict[str, ArtifactMetadata] = field(default_factory=dict)
+
+    def __contains__(self, digest: str) -> bool:
+        return digest in self.files or digest in self.orphans
+
+
+@dataclass
+class Process:
+    """A running program."""
+
+    fence: int
+    total_ms: int
+    remaining_ms: int
+
+
+@dataclass
+class Machine:
+    name: str
+    facts: PeerFacts
+    role: str = "follower"
+    is_ephemeral: bool = False
+    is_rented: bool = False
+    defect: Defect | None = None
+    #: The number of files above which the node evicts copies, or 0 if it has no quota.
+    max_files: int = 0
+    #: The name of the join token with which the node obtains its own token.
+    join_token: str = ""
+    #: The digest of the node's token, or empty before it has one.
+    token_digest: str = ""
+    is_on: bool = True
+    #: Whether the node stops after it has obtained its token, before it registers.
+    stops_before_joining: bool = False
+    incarnation: int = 1
+    disk: Disk = field(default_factory=Disk)
+    processes: dict[str, Process] = field(default_factory=dict)
+    #: For each code version that failed to build, the number of failures and the time of the next attempt.
+    failed_builds: dict[str, tuple[int, int]] = field(default_factory=dict)
+    #: When the machine last ran a program, or None if it never did.
+    worked_at_ms: int | None = None
+
+    @property
+    def is_permanent(self) -> bool:
+        return not self.is_ephemeral and not self.is_rented
+
+    def power_off(self) -> None:
+        self.is_on = False
+        self.processes.clear()
+
+    def power_on(self) -> None:
+        self.is_on = True
+        self.incarnation += 1
+        self.failed_builds.clear()
+
+
+def build_facts(
+    name: str, *, gpus: int = 0, gpu_gib: float = 20, slots: int = 4, labels: tuple[str, ...] = ()
+) -> PeerFacts:
+    cards = tuple(Gpu(f"{name}-gpu{number}", "L4", int(gpu_gib * GIB)) for number in range(gpus))
+    return PeerFacts(
+        cpu_slots=slots, ram_bytes=64 * GIB, gpus=cards, labels=labels, feature_level=SUPPORTED_FEATURE_LEVEL
+    )

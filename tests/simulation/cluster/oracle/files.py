@@ -1,0 +1,143 @@
+"""Asserts that the cluster never deletes a needed file from the last intact disk that keeps it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from statemachine.commands import Command
+from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.commands.branches import TakeBackBranch, TakeOverBranch
+from statemachine.commands.jobs import CompleteJob, SaveCheckpoint
+from statemachine.commands.orphans import RegisterOrphan
+from statemachine.schema.plans import PlanStatus
+from statemachine.schema.work import OPEN_WORK
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.machines import Machine
+from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.world import World
+
+
+class PlayedFile(NamedTuple):
+    config: str
+    games: int
+
+
+class Promotion(NamedTuple):
+    """A branch promotion, with the size of the parent's training window before it."""
+
+    parent: str
+    at_ms: int
+    window_games: int
+
+
+class FileOracle:
+    def __init__(self, world: World, training: TrainingOracle) -> None:
+        self._world = world
+        self._training = training
+        #: The game files that the cluster played, by digest, oldest first.
+        self._played: dict[str, PlayedFile] = {}
+        self._promotions: dict[str, Promotion] = {}
+        #: The size of each config's training window at the end of the last step.
+        self._windows: dict[str, int] = {}
+        #: The newest checkpoint of each work item.
+        self._checkpoints: dict[str, str] = {}
+        # The training oracle must not learn of a deletion before this oracle has judged it.
+        world.cluster.observers.insert(0, self._observe_command)
+
+    def check_step(self) -> None:
+        state = self._world.state
+        self._windows = {key: config.training.window_games for key, config in state.configs().items()}
+        for name, digest in list(self._checkpoints.items()):
+            if name not in state.work or state.work[name].status not in OPEN_WORK:
+                del self._checkpoints[name]
+            elif digest not in state.artifacts:
+                self._world.findings.report(Rule.FILES, f"the newest checkpoint of the open item {name} was deleted")
+
+    def observe_restore(self) -> None:
+        """Forget what the restored cluster cannot know."""
+        self._checkpoints.clear()
+        branches = self._world.state.branches
+        self._promotions = {
+            key: promotion
+            for key, promotion in self._promotions.items()
+            if key in branches and branches[key].taken_over is not None
+        }
+
+    def observe_eviction(self, machine: Machine, digest: str) -> None:
+        others = (other for other in self._world.machines.values() if other is not machine and not other.is_ephemeral)
+        if machine.is_ephemeral or any(digest in other.disk for other in others):
+            return
+        # The cluster cannot know of a disk that was lost since its node's last listing.
+        holders = (self._world.state.peers.get(name) for name in self._world.state.artifacts[digest].holders)
+        if not any(holder is not None and not holder.ephemeral for holder in holders):
+            self._report_if_needed(digest, f"{machine.name} evicted the last durable copy")
+
+    def observe_termination(self, machine: Machine) -> None:
+        state = self._world.state
+        others = [other for other in self._world.machines.values() if other is not machine]
+        for digest in machine.disk.files:
+            is_listed_elsewhere = digest in state.artifacts and {*state.artifacts[digest].holders} - {machine.name}
+            if not is_listed_elsewhere and not any(digest in other.disk for other in others):
+                self._report_if_needed(digest, f"the autoscaler terminated {machine.name} with the last copy")
+
+    def _observe_command(self, command: Command) -> None:
+        state = self._world.state
+        match command:
+            case ForgetArtifact(digest=digest, reason=reason) if self._world.is_stored(digest):
+                self._report_if_needed(digest, f"retention ({reason}) deleted every copy")
+            case CompleteJob(job=name):
+                job = state.jobs[name]
+                for output in job.outputs:
+                    if output.kind == "games":
+                        self._played[output.digest] = PlayedFile(job.config, output.counts["games"])
+            case RegisterOrphan(digest=digest) if digest in self._played:
+                self._played[digest] = self._played.pop(digest)  # Recovered games count as the newest.
+            case SaveCheckpoint(job=name, digest=digest):
+                self._checkpoints[state.jobs[name].work] = digest
+            case TakeOverBranch(branch=key):
+                parent = state.branches[key].spec.parent
+                self._promotions.setdefault(key, Promotion(parent, state.now_ms, self._windows[parent]))
+            case TakeBackBranch(branch=key):
+                self._promotions.pop(key, None)
+
+    def _report_if_needed(self, digest: str, action: str) -> None:
+        purpose = next((purpose for needed, purpose in self._list_needed_files() if needed == digest), "")
+        if purpose:
+            self._world.findings.report(Rule.FILES, f"{action} of {digest[:12]}, which is {purpose}")
+
+    def _list_needed_files(self) -> Iterator[tuple[str, str]]:
+        """Yield each file that a user would miss, with its purpose."""
+        state = self._world.state
+        for key in state.configs():
+            if newest := self._training.find_newest_state(key):
+                yield newest, f"the newest training state of {key}"
+                yield self._training.models_by_state.get(newest, ""), f"the model of the newest state of {key}"
+            yield state.index.champions.get(key, ""), f"the champion of {key}"
+            yield from ((digest, f"in the training window of {key}") for digest in self._list_window(key))
+        yield from ((model.digest, "a pinned model") for model in state.models.values() if model.kept)
+        yield from ((project.selected, "the selected code version") for project in state.projects().values())
+        for name, plan in state.plans.items():
+            if plan.status is PlanStatus.RUNNING:
+                yield from ((player.partition("@")[0], f"a player of {name}") for player in plan.spec.players)
+
+    def _list_window(self, key: str) -> Iterator[str]:
+        """Yield the newest games of a config, as they would be after a rollback of its recent branch promotions."""
+        state = self._world.state
+        if key in state.branches and state.branches[key].spec.shares_games:
+            return  # The games of the other members displace its own.
+        sources = {key}
+        missing_games = state.configs()[key].training.window_games
+        for branch, promotion in self._promotions.items():
+            if promotion.parent != key:
+                continue
+            if state.now_ms - promotion.at_ms <= state.retention.work_ms:
+                missing_games = max(missing_games, promotion.window_games)
+            else:
+                sources.add(branch)
+        for digest, file in reversed(self._played.items()):
+            if missing_games <= 0:
+                return
+            if file.config in sources and self._training.exists(digest):
+                missing_games -= file.games
+                yield digest

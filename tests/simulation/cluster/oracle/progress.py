@@ -1,0 +1,77 @@
+"""Asserts that every config produces a model, or an alert that names the cause, in time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from statemachine.commands import Command
+from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.orphans import RegisterOrphan
+from statemachine.query_results import Alarm
+from statemachine.schema.work import OPEN_WORK
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.oracle.training import TrainingOracle
+from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.world import World
+
+#: The longest time without a model and without an explanation. A training job takes 12 minutes.
+MAX_SILENCE_MS = 3 * HOUR_MS
+#: The time in which a running node must notice that its orphan has been registered.
+MAX_REGISTRATION_MS = 10 * MINUTE_MS
+#: The alerts that explain why a config does not train, if they name that config.
+CAUSES = frozenset(
+    {"stalled", "starved", "unserved_champion", "training_state_unavailable", "failing_selfplay", "failed_tests"}
+)
+
+
+class ProgressOracle:
+    def __init__(self, world: World, training: TrainingOracle, configs: Sequence[str]) -> None:
+        self._world = world
+        self._training = training
+        self._explained_at_ms = dict.fromkeys(configs, 0)
+        #: When each orphan was first registered, by digest, node and incarnation of the node.
+        self._registered_at_ms: dict[tuple[str, str, int], int] = {}
+        world.cluster.observers.append(self._check_registration)
+
+    def _check_registration(self, command: Command) -> None:
+        """Report an orphan that must be registered again although its node has been running since the first time."""
+        if isinstance(command, RemoveArtifacts):
+            registrations = self._registered_at_ms.items()
+            self._registered_at_ms = {key: at_ms for key, at_ms in registrations if key[0] not in command.digests}
+        if not isinstance(command, RegisterOrphan):
+            return
+        now_ms = self._world.now_ms
+        for node in command.holders:
+            key = command.digest, node, self._world.machines[node].incarnation
+            if now_ms - self._registered_at_ms.setdefault(key, now_ms) > MAX_REGISTRATION_MS:
+                self._world.findings.report(Rule.PROGRESS, f"{command.digest[:12]} is still an orphan on {node}")
+
+    def check_alerts(self, alerts: Sequence[Alarm]) -> None:
+        now_ms = self._world.now_ms
+        for key in self._explained_at_ms:
+            if any(self._explains(alert, key) for alert in alerts):
+                self._explained_at_ms[key] = now_ms
+            silent_since_ms = max(self._explained_at_ms[key], self._training.trained_at_ms.get(key, 0))
+            if now_ms - silent_since_ms > MAX_SILENCE_MS:
+                self.report_no_model(key, f"and no alert for {MAX_SILENCE_MS // HOUR_MS} hours")
+
+    def stop(self) -> None:
+        """Expect no more models, because self-play has been stopped."""
+        self._explained_at_ms.clear()
+
+    def list_configs_without_model(self, since_ms: int) -> list[str]:
+        return [key for key in self._explained_at_ms if self._training.trained_at_ms.get(key, 0) <= since_ms]
+
+    def report_no_model(self, key: str, circumstances: str) -> None:
+        items = (item for item in self._world.state.work.values() if item.spec.config == key)
+        open_items = [f"{item.work} {item.status}" for item in items if item.status in OPEN_WORK]
+        self._world.findings.report(Rule.PROGRESS, f"{key} has had no model {circumstances}; open: {open_items}")
+
+    def _explains(self, alert: Alarm, key: str) -> bool:
+        if alert.kind == "no_program":
+            return True  # Without the code, no config can run, so this alert need not name one.
+        if alert.kind == "jobs_not_starting":
+            state = self._world.state
+            nodes = (node for node in state.index.live_jobs if node in alert.headline)
+            return any(state.jobs[job].config == key for node in nodes for job in state.index.live_jobs_of(node))
+        return alert.kind in CAUSES and key in alert.sentence

@@ -1,0 +1,110 @@
+"""The programs that jobs run: their durations, their results, and the training behind each file that they write."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from statemachine.commands.jobs import CompleteJob
+from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
+from statemachine.schema.jobs import Job
+from statemachine.schema.work import Work
+from statemachine.types import MatchResult, Output, Tally
+from tests.simulation.cluster.units import MINUTE_MS
+from tests.simulation.cluster.world import World
+from tests.support.state_machine import digest_of
+
+#: The stages before and after training.
+SHUFFLE, PACK = "shuffle", "pack"
+DURATION_MINUTES = {"training": 12, "selfplay": 4, "evaluation": 2, "report": 6}
+#: The Elo that a training job adds. Most gains are too small for a promotion.
+ELO_GAINS = (-60, 0, 0, 150)
+BASELINE_ELO = -400
+
+
+@dataclass(frozen=True, slots=True)
+class Weights:
+    """The truth about a model, which the cluster cannot see."""
+
+    elo: int = 0
+    #: The training state that belongs to these weights, or empty if there is none.
+    state: str = ""
+
+
+class Programs:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.weights: dict[str, Weights] = {}
+        #: The number of training jobs behind each training state.
+        self.training_counts: dict[str, int] = {"": 0}
+
+    def draw_duration_ms(self, job: Job) -> int:
+        return int(DURATION_MINUTES.get(job.work_type, 1) * MINUTE_MS * self._world.rng.uniform(0.9, 1.1))
+
+    def build_result(self, job: Job, work: Work) -> CompleteJob:
+        """Return the report of a program that ran to its end."""
+        if job.rank:
+            return CompleteJob(job.job, job.fence)
+        if job.work_type == "selfplay":
+            return self._play_games(job, share=1.0)
+        if job.work_type == "evaluation":
+            return self._play_match(job, work)
+        if job.work_type == "training":
+            return self._train(job, work)
+        if job.work_type in ("initial", PACK):
+            model = _build_output(job, "model")
+            self.weights[model.digest] = self.weights.get(find_input(work, "data"), Weights())
+            return CompleteJob(job.job, job.fence, outputs=(model,))
+        return CompleteJob(job.job, job.fence, outputs=(_build_output(job, "rows"),))
+
+    def build_partial_result(self, job: Job, work: Work, share: float) -> CompleteJob | None:
+        """Return the report of a program that was stopped after `share` of its work, or None if it kept nothing."""
+        if job.gang or share < 0.3:
+            return None
+        if job.work_type == "selfplay":
+            return replace(self._play_games(job, share), stopped=True)
+        if job.work_type != "training":
+            return None
+        # An agent does not store the state of a stopped program, which may be half written.
+        model = _build_output(job, "model")
+        self.weights[model.digest] = Weights(self._draw_trained_elo(work), find_input(work, "state"))
+        return CompleteJob(job.job, job.fence, outputs=(model,), stopped=True)
+
+    def _play_games(self, job: Job, share: float) -> CompleteJob:
+        games = int(self._world.cluster.result(job).counts["games"] * share)
+        counts = {"games": max(games, 1)}
+        return CompleteJob(job.job, job.fence, counts=counts, outputs=(_build_output(job, "games", counts),))
+
+    def _train(self, job: Job, work: Work) -> CompleteJob:
+        model, state = _build_output(job, "model"), _build_output(job, TRAINING_STATE)
+        self.weights[model.digest] = Weights(self._draw_trained_elo(work), state.digest)
+        self.training_counts[state.digest] = self.training_counts[find_input(work, "state")] + 1
+        return CompleteJob(job.job, job.fence, outputs=(model, state))
+
+    def _draw_trained_elo(self, work: Work) -> int:
+        return self.weights[find_input(work, "init")].elo + self._world.rng.choice(ELO_GAINS)
+
+    def _play_match(self, job: Job, work: Work) -> CompleteJob:
+        params, rng = work.spec.params, self._world.rng
+        first, second, pairs = params["participant_a"], params["participant_b"], int(params["groups"])
+        win_chance = 1 / (1 + 10 ** ((self._player_elo(second) - self._player_elo(first)) / 400))
+        pairs_by_wins = Counter(sum(rng.random() < win_chance for _ in range(2)) for _ in range(pairs))
+        wins = pairs_by_wins[1] + 2 * pairs_by_wins[2]
+        histogram = (pairs_by_wins[0], 0, pairs_by_wins[1], 0, pairs_by_wins[2])
+        match = MatchResult(first, second, (Tally(1, 1, wins, 2 * pairs - wins, 0),), histogram)
+        counts = {"games": 2 * pairs}
+        return CompleteJob(job.job, job.fence, counts, match=match, outputs=(_build_output(job, RECORDS, counts),))
+
+    def _player_elo(self, player: str) -> int:
+        return self.weights.get(player.partition("@")[0], Weights(BASELINE_ELO)).elo
+
+
+def find_input(work: Work, name: str) -> str:
+    """Return the digest of a work item's input, or an empty string if it has no input of that name."""
+    return next((file.digest for file in work.spec.inputs if file.name == name), "")
+
+
+def _build_output(job: Job, kind: str, counts: dict[str, int] | None = None) -> Output:
+    return Output(kind, digest_of(f"{job.job} {job.fence} {kind}"), 1_000, kind, counts or {})

@@ -1,0 +1,156 @@
+"""Patches that each revert one fix, to show that the simulation detects the fault. The product has no such switches."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import Any, NamedTuple
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from ringrift_cluster.cli.commands import orphan_survey
+from ringrift_cluster.controllers import work_items
+from ringrift_cluster.controllers.evaluation import match_plans
+from ringrift_cluster.controllers.manager import POLICIES
+from statemachine.commands import Command
+from statemachine.commands.orphans import Origin
+from statemachine.commands.plans import EndPlan
+from statemachine.models import training_states
+from statemachine.schema.artifacts import Artifact
+from statemachine.state import State
+from tests.simulation.cluster.findings import Rule
+from tests.simulation.cluster.run import Outcome, simulate
+
+#: A feature level that no cluster reaches, which turns off a rule of the state machine.
+NEVER = 1_000
+_CONTROLLERS = "ringrift_cluster.controllers"
+_build_origin = orphan_survey._build_origin
+_any_artifact_lost = work_items._any_artifact_lost
+
+
+class Revert(NamedTuple):
+    #: The assertion that must fail without the fix.
+    rule: Rule
+    #: The replacement for each product attribute, by its full name.
+    patches: Mapping[str, object]
+
+
+def _list_reachable_states(state: State, key: str) -> list[training_states.StoredState]:
+    return [one for one in training_states.stored_states(state, key) if work_items.is_available(state, one.digest)]
+
+
+def _continue_from_reachable_state(state: State, key: str) -> training_states.StoredState | None:
+    newest = training_states.state_to_continue(state, key)
+    if newest is None or work_items.is_available(state, newest.digest):
+        return newest
+    return next(iter(_list_reachable_states(state, key)), None)
+
+
+def _build_origin_of_import(file: Artifact, *arguments: Any) -> Origin:
+    origin = _build_origin(file, *arguments)
+    return replace(origin, job="") if file.kind == "games" else origin
+
+
+def _advance_plans_of_existing_configs(state: State) -> list[Command]:
+    def has_no_config(command: Command) -> bool:
+        return isinstance(command, EndPlan) and state.config(state.plans[command.plan].spec.config) is None
+
+    return [command for command in match_plans.advance_match_plans(state) if not has_no_config(command)]
+
+
+REVERTS = {
+    "outage-restarts-training": Revert(
+        Rule.TRAINING,
+        {
+            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.find_awaited_orphans,
+            f"{_CONTROLLERS}.training.train.state_to_continue": _continue_from_reachable_state,
+        },
+    ),
+    "stopped-job-restarts-training": Revert(
+        Rule.TRAINING, {"statemachine.models.training_states.state_of_model": lambda state, model: model.state or ""}
+    ),
+    "restore-restarts-training": Revert(
+        Rule.TRAINING,
+        {
+            "statemachine.models.training_states.find_awaited_orphans": lambda state, key: None,
+            f"{_CONTROLLERS}.training.train.find_awaited_orphans": lambda state, key: None,
+            "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
+        },
+    ),
+    "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.RETAINED_NODES_LEVEL": NEVER}),
+    "recovered-state-expires": Revert(
+        Rule.PROGRESS, {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0}
+    ),
+    "outage-deletes-state": Revert(
+        Rule.FILES, {f"{_CONTROLLERS}.training.state.stored_states": _list_reachable_states}
+    ),
+    "refusal-reorders-rows": Revert(
+        Rule.REPLICAS,
+        {
+            "statemachine.state.Txn._repeat_rollback_in_copies": lambda txn: None,
+            "statemachine.nodes.peers.SORTED_REMOVAL_LEVEL": NEVER,
+        },
+    ),
+    "offer-is-trusted": Revert(
+        Rule.SPENDING, {"ringrift_cluster.autoscaler.reconcile.assess_machines": lambda *arguments: {}}
+    ),
+    "restore-forgets-machines": Revert(
+        Rule.SPENDING,
+        {
+            "ringrift_cluster.autoscaler.reconcile.earlier_name_prefixes": lambda state, cluster_id: (),
+            "ringrift_cluster.autoscaler.costs.earlier_name_prefixes": lambda state, cluster_id: (),
+        },
+    ),
+    "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.LEVEL": NEVER}),
+    "unregistered-token-stays": Revert(Rule.LEFTOVERS, {"statemachine.cluster.tokens.REGISTRATION_LEVEL": NEVER}),
+    "reclaimed-token-stays": Revert(
+        Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._vanished_nodes": lambda *arguments: set()}
+    ),
+    "obsolete-retry-blocks-training": Revert(
+        Rule.PROGRESS,
+        {
+            "statemachine.work.obsolete_items.LEVEL": NEVER,
+            f"{_CONTROLLERS}.training.train._cancel_if_outdated": lambda state, training: [],
+            f"{_CONTROLLERS}.work_items._any_artifact_lost": (
+                lambda state, digests: _any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
+            ),
+        },
+    ),
+    "test-outlives-branch": Revert(
+        Rule.LEFTOVERS,
+        {"tests.simulation.cluster.cluster.POLICIES": {**POLICIES, "plans": (_advance_plans_of_existing_configs, 5.0)}},
+    ),
+    "import-deletes-recovered-games": Revert(
+        Rule.FILES,
+        {
+            "ringrift_cluster.cli.commands.orphan_survey._build_origin": _build_origin_of_import,
+        },
+    ),
+    "eviction-trusts-ephemeral-copy": Revert(
+        Rule.FILES, {"statemachine.artifacts.registry.REMAINING_COPIES_LEVEL": NEVER}
+    ),
+    "promotion-deletes-games": Revert(
+        Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._games_for_rollback": lambda state, game: set()}
+    ),
+}
+
+
+@contextmanager
+def revert_fix(name: str | None) -> Iterator[None]:
+    """Revert the fix with this name, or none, for the duration of the context."""
+    with ExitStack() as stack:
+        for target, replacement in (REVERTS[name].patches if name else {}).items():
+            stack.enter_context(patch(target, replacement))
+        yield
+
+
+def find_failing_seed(name: str, seeds: range, hours: float) -> Outcome | None:
+    """Return the first run that violates the expected assertion without a fix, and passes with that fix."""
+    for seed in seeds:
+        with revert_fix(name):
+            outcome = simulate(seed, hours)
+        is_detected = any(finding.rule is REVERTS[name].rule for finding in outcome.findings)
+        if is_detected and not simulate(seed, hours).findings:
+            return outcome
+    return None

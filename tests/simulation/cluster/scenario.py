@@ -1,0 +1,120 @@
+"""What a seed chooses before a run starts: the machines, the settings and the permanently bad node."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+
+from statemachine import settings as st
+from statemachine.commands import Command
+from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken
+from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.templates import Template
+from statemachine.types import Needs, Scope
+from tests.simulation.cluster.cloud import OFFER
+from tests.simulation.cluster.machines import GANG_NETWORK, STORAGE, Defect, Machine, build_facts
+from tests.simulation.cluster.programs import PACK, SHUFFLE
+from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
+from tests.support.state_machine import digest_of, setting
+
+#: The first config trains on a gang of two nodes, the second on one GPU.
+GANG_CONFIG, SOLO_CONFIG = CONFIGS = ("go9_2p", "hex8_2p")
+PROJECT = "engine"
+#: The join tokens of permanent nodes and of pods.
+NODE_JOIN_TOKEN, POD_JOIN_TOKEN = JOIN_TOKENS = ("nodes", "pods")
+WINDOW_GAMES = 600
+RETENTION = st.Retention(
+    work_ms=3 * HOUR_MS, dead_peer_ms=2 * HOUR_MS, token_ms=HOUR_MS, former_models=3, rejected_models=2
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    defect: Defect
+    #: The number of dedicated storage nodes. Without any, the voter stores the files.
+    storage_nodes: int
+    #: Whether the second config has stages before and after training. The first always has.
+    has_stages: bool
+    promote: str
+    fills_budget: bool
+    #: Whether the autoscaler keeps idle machines whose nodes are alive, as it does by default.
+    keeps_live_machines: bool
+    #: The chance that a running program fails in one step.
+    failure_chance: float
+    #: The number of backups that are restored in 12 hours, on average.
+    restores: int
+    #: The feature level at the start. The operator soon raises it to the newest one.
+    first_level: int
+
+    @classmethod
+    def draw(cls, seed: int, rng: random.Random) -> Scenario:
+        return cls(
+            defect=list(Defect)[seed % len(Defect)],
+            storage_nodes=rng.choice((0, 1, 1, 2)),
+            has_stages=rng.random() < 0.5,
+            promote=rng.choice(("test", "always")),
+            fills_budget=rng.random() < 0.5,
+            keeps_live_machines=rng.random() < 0.3,
+            failure_chance=rng.choice((0, 0.002, 0.008)),
+            restores=rng.choice((0, 1, 2)),
+            first_level=SUPPORTED_FEATURE_LEVEL - (rng.random() < 0.25),
+        )
+
+    def build_machines(self, rng: random.Random) -> list[Machine]:
+        machines = [Machine("voter", build_facts("voter", slots=2), role="voter")]
+        for name in ("nas-1", "nas-2")[: self.storage_nodes]:
+            facts = build_facts(name, slots=0, labels=(STORAGE,))
+            machines.append(Machine(name, facts, join_token=NODE_JOIN_TOKEN))
+        for name in ("gpu-1", "gpu-2"):
+            facts = build_facts(name, gpus=rng.choice((1, 2)), labels=(GANG_NETWORK,))
+            machines.append(Machine(name, facts, join_token=NODE_JOIN_TOKEN, max_files=rng.choice((0, 2, 25))))
+        if self.defect is not Defect.LACKS_OFFER:
+            # The bad node has the most GPU memory, so that the scheduler prefers it.
+            facts = build_facts("bad", gpus=1, gpu_gib=22, labels=(GANG_NETWORK,))
+            machines.append(Machine("bad", facts, join_token=NODE_JOIN_TOKEN, defect=self.defect))
+        return machines
+
+    def build_settings(self) -> list[Command]:
+        autoscaling = st.Autoscaling(
+            enabled=True,
+            provider=("provider",),
+            min_nodes=1,
+            budget_cents=3 * OFFER.cents,
+            day_budget_cents=30 * OFFER.cents,
+            fill_budget=self.fills_budget,
+            idle_ms=20 * MINUTE_MS,
+            failed_checks=5 if self.keeps_live_machines else 0,
+        )
+        return [
+            CreateToken(NODE_JOIN_TOKEN, Scope.JOIN, digest_of(NODE_JOIN_TOKEN)),
+            CreateEphemeralJoinToken(POD_JOIN_TOKEN, digest_of(POD_JOIN_TOKEN)),
+            setting("template/run", Template(("run",), project=PROJECT)),
+            setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
+            setting(f"config/{GANG_CONFIG}", _build_config(nodes=2, promote="test", has_stages=True)),
+            setting(f"config/{SOLO_CONFIG}", _build_config(nodes=1, promote=self.promote, has_stages=self.has_stages)),
+            setting("retention", RETENTION),
+            setting("autoscaling", autoscaling),
+        ]
+
+
+def _build_config(*, nodes: int, promote: str, has_stages: bool) -> GameConfig:
+    shared_gpu = Needs(gpus=1, vram_bytes=4 * GIB)
+    return GameConfig(
+        initial=Stage("run"),
+        selfplay=Selfplay(Stage("run", needs=shared_gpu), games_per_job=50, stock=2, ahead_games=WINDOW_GAMES),
+        training=Training(
+            Stage("train", needs=Needs(gpus=1, nodes=nodes), priority=100), games_between=200, window_games=WINDOW_GAMES
+        ),
+        gate=Gate(
+            Stage("run", needs=shared_gpu, priority=85),
+            floor_games=40,
+            cap_games=200,
+            groups_per_job=20,
+            watch_games=80,
+            rating_games=80,
+            promote=promote,
+        ),
+        steps=(Step(SHUFFLE, Stage("run")),) if has_stages else (),
+        after_training=(Step(PACK, Stage("run")),) if has_stages else (),
+    )

@@ -1,0 +1,141 @@
+"""The storage service of each node: transfers, the replication plan, listings, eviction and orphans."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from executors.agent.artifacts.cluster_files import metadata_from_state
+from executors.agent.artifacts.orphans import build_state_report
+from executors.storage.metadata import ArtifactMetadata
+from statemachine.artifacts import last_copies, replication
+from statemachine.commands import Command
+from statemachine.commands.artifacts import AddHolder, DropHolder, ReleaseHolder
+from statemachine.commands.orphans import ReportOrphans
+from statemachine.schema.peers import Peer
+from statemachine.work.availability import reachable_holders
+from tests.simulation.cluster.machines import Machine
+from tests.simulation.cluster.world import World
+
+#: Artifacts per replication plan. Few, so that a plan has several pages.
+PLAN_ROWS = 40
+#: Minutes between two listings of a store, as `artifacts.manifest_age_ms`.
+LISTING_MINUTES = 5
+
+
+class Storage:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        #: Called with a machine and a digest before the node evicts its copy.
+        self.eviction_observers: list[Callable[[Machine, str], None]] = []
+        #: The incarnation of each node at its last listing.
+        self._listed_incarnations: dict[str, int] = {}
+
+    def store(self, machine: Machine, digests: Iterable[str]) -> None:
+        for digest in digests:
+            machine.disk.files.setdefault(digest, ArtifactMetadata(self._world.cluster.cluster_id))
+
+    def fetch(self, machine: Machine, digest: str) -> bool:
+        """Copy a file from a node that the cluster lists as a holder. Return False if no such node delivers it."""
+        if digest in machine.disk.files:
+            return True
+        state = self._world.state
+        for holder, _ in reachable_holders(state, state.artifacts.get(digest)):
+            source = self._world.machines.get(holder)
+            if source is not None and source.is_on and digest in source.disk.files:
+                self.store(machine, [digest])
+                return True
+        return False
+
+    def upload(self, digest: str, targets: Sequence[Peer]) -> bool:
+        """Send a file to the first target that is running. Return False if none is."""
+        for target in targets:
+            machine = self._world.machines.get(target.peer)
+            if machine is not None and machine.is_on:
+                self.store(machine, [digest])
+                return True
+        return False
+
+    def upload_to_durable_node(self, digest: str) -> bool:
+        return self.upload(digest, last_copies.durable_targets(self._world.state, digest))
+
+    def run_services(self, machines: Sequence[Machine]) -> None:
+        """Run the storage tasks that are due on the nodes that are connected to the cluster."""
+        if self._world.is_due_every(minutes=2):
+            self._replicate({machine.name: machine for machine in machines})
+        for machine in machines:
+            has_restarted = self._listed_incarnations.get(machine.name) != machine.incarnation
+            if has_restarted or self._world.is_due_every(LISTING_MINUTES):
+                self._list_store(machine)
+                # A node may notice a registration late, after retention has run.
+                self._restore_listed_orphans(machine)
+            self._report_new_files(machine)
+            self._evict(machine)
+            self._report_orphans(machine)
+
+    def _replicate(self, machines: dict[str, Machine]) -> None:
+        offset = 0
+        while True:
+            plan = replication.plan_copies(self._world.state, offset, PLAN_ROWS)
+            for copy in plan.copies:
+                if copy.target in machines:
+                    self.fetch(machines[copy.target], copy.digest)
+            offset = plan.next
+            if not offset:
+                return
+
+    def _list_store(self, machine: Machine) -> None:
+        """Report missing files, delete this cluster's unlisted files, and set those of an earlier cluster aside."""
+        cluster, disk = self._world.cluster, machine.disk
+        self._listed_incarnations[machine.name] = machine.incarnation
+        for digest, metadata in list(disk.files.items()):
+            if digest in cluster.state.artifacts:
+                disk.files[digest] = self._describe_file(digest)
+                continue
+            del disk.files[digest]
+            if metadata.cluster_id != cluster.cluster_id:
+                disk.orphans[digest] = metadata
+        missing = self._held_digests(machine) - disk.files.keys()
+        self._propose([DropHolder(digest, machine.name) for digest in sorted(missing)])
+
+    def _describe_file(self, digest: str) -> ArtifactMetadata:
+        cluster = self._world.cluster
+        return metadata_from_state(cluster.cluster_id, [digest], cluster.state)[digest]
+
+    def _restore_listed_orphans(self, machine: Machine) -> None:
+        for digest in sorted(machine.disk.orphans.keys() & self._world.state.artifacts.keys()):
+            del machine.disk.orphans[digest]
+            machine.disk.files[digest] = self._describe_file(digest)
+
+    def _report_new_files(self, machine: Machine) -> None:
+        artifacts, files = self._world.state.artifacts, machine.disk.files
+        for digest, metadata in files.items():
+            if metadata.artifact is None and digest in artifacts:
+                files[digest] = self._describe_file(digest)
+        unreported = files.keys() - self._held_digests(machine)
+        self._propose([AddHolder(digest, machine.name) for digest in sorted(unreported) if digest in artifacts])
+
+    def _evict(self, machine: Machine) -> None:
+        if not machine.max_files or not self._world.is_due_every(minutes=2):
+            return
+        files = machine.disk.files
+        for digest in [digest for digest in files if digest in self._held_digests(machine)]:
+            if len(files) <= machine.max_files:
+                return
+            if self._world.cluster.accepts(ReleaseHolder(digest, machine.name)):
+                for observe in self.eviction_observers:
+                    observe(machine, digest)
+                del files[digest]
+
+    def _report_orphans(self, machine: Machine) -> None:
+        counts = {machine.name: len(machine.disk.orphans)} if machine.disk.orphans else {}
+        if (self._world.state.peers[machine.name].orphans or {}) != counts:
+            self._propose([ReportOrphans(machine.name, counts)])
+        if report := build_state_report(self._world.state, machine.name, machine.disk.orphans.values()):
+            self._propose([report])
+
+    def _held_digests(self, machine: Machine) -> set[str]:
+        return self._world.state.index.digests_by_holder.get(machine.name, set())
+
+    def _propose(self, commands: list[Command]) -> None:
+        if commands:
+            self._world.cluster.apply(*commands)

@@ -1,0 +1,174 @@
+"""What users do to a running cluster. Many of their commands come late, when the cluster has moved on."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from statemachine import queries
+from statemachine.commands import Command
+from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.jobs import StopJob
+from statemachine.commands.models import KeepModel, RollbackModel
+from statemachine.commands.peers import DrainGpu, DrainPeer
+from statemachine.commands.plans import OneSidedSprt, StartPlan2
+from statemachine.commands.populations import StartPopulation
+from statemachine.commands.work import AddWork, CancelWork, RetryWork
+from statemachine.schema.work import OPEN_WORK
+from statemachine.settings import Machine
+from statemachine.types import Format, Needs
+from tests.simulation.cluster.cloud import OFFERED_GIB
+from tests.simulation.cluster.scenario import CONFIGS, WINDOW_GAMES
+from tests.simulation.cluster.storage import Storage
+from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
+from tests.simulation.cluster.world import World
+from tests.support.state_machine import digest_of, setting
+
+REASON = "a user asked for it"
+
+
+class Users:
+    def __init__(self, world: World, storage: Storage) -> None:
+        self._world = world
+        self._rng = world.rng
+        self._storage = storage
+        #: Whether the commands that were planned for later are still sent.
+        self.is_active = True
+        #: Each action with the average number of minutes between two of its occurrences.
+        self._actions = (
+            (self._drain_node, 120),
+            (self._drain_gpu, 300),
+            (self._cancel_and_retry_item, 60),
+            (self._stop_job, 60),
+            (self._submit_item, 90),
+            (self.import_games, 240),
+            (self._remove_files, 90),
+            (self._start_branch, 180),
+            (self._start_population, 1_200),
+            (self._start_test, 120),
+            (self._roll_back_champion, 300),
+            (self._pin_champion, 600),
+            (self._change_price, 300),
+        )
+
+    def act_at_random(self) -> None:
+        for act, mean_minutes in self._actions:
+            if self._world.is_due_at_random(mean_minutes):
+                act()
+
+    def _send(self, command: Command) -> None:
+        if self.is_active:
+            outcome = "" if self._world.cluster.accepts(command) else "refused "
+            self._world.record_event(f"{outcome}{type(command).__name__}", command)
+
+    def _send_later(self, minutes: float, command: Command) -> None:
+        self._world.schedule(minutes, partial(self._send, command))
+
+    def _choose_permanent_node(self) -> str:
+        machines = self._world.machines.items()
+        return self._rng.choice([name for name, machine in machines if machine.is_permanent and name != "voter"])
+
+    def _drain_node(self) -> None:
+        name = self._choose_permanent_node()
+        self._send(DrainPeer(name, True, REASON, self._rng.choice((0, MINUTE_MS))))
+        self._send_later(self._rng.uniform(5, 40), DrainPeer(name, False))
+
+    def _drain_gpu(self) -> None:
+        self._send(DrainGpu("gpu-1", "gpu-1-gpu0", True, REASON, 20 * MINUTE_MS))
+
+    def _cancel_and_retry_item(self) -> None:
+        items = [item for item in self._world.state.work.values() if item.status in OPEN_WORK]
+        trainings = [item for item in items if item.spec.work_type == "training"]
+        if candidates := self._rng.choice((items, trainings)):
+            name = self._rng.choice(candidates).work
+            self._send(CancelWork(name, REASON))
+            if self._rng.random() < 0.5:
+                self._send_later(self._rng.choice((0, 15)), RetryWork(name))
+            else:
+                self._world.schedule(self._rng.uniform(60, 170), partial(self._retry_late, name))
+
+    def _retry_late(self, name: str) -> None:
+        """Retry an item after the pipeline has moved on, as soon as no other item has its unique name."""
+        item = self._world.state.work.get(name)
+        if item is not None and item.spec.unique in self._world.state.index.unique:
+            self._world.schedule(0.5, partial(self._retry_late, name))
+        else:
+            self._send(RetryWork(name))
+
+    def _stop_job(self) -> None:
+        state = self._world.state
+        jobs = [state.jobs[name] for names in state.index.live_jobs.values() for name in names]
+        trainings = [job for job in jobs if job.work_type == "training"]
+        if candidates := self._rng.choice((jobs, trainings)):
+            job = self._rng.choice(candidates)
+            self._send(StopJob(job.job, job.fence, REASON))
+
+    def _submit_item(self) -> None:
+        """Submit a gang, or an item that needs a GPU that only the provider offers."""
+        gang = Needs(nodes=self._rng.choice((2, 3)), gpus=self._rng.randrange(2))
+        large_gpu = Needs(gpus=1, vram_bytes=(OFFERED_GIB - 1) * GIB)
+        needs = self._rng.choice((gang, large_gpu))
+        name = f"report-{self._world.next_serial()}"
+        self._send(AddWork(name, "report", template="run", needs=needs, ttl_ms=3 * HOUR_MS))
+
+    def import_games(self) -> None:
+        digest = digest_of(f"import {self._world.next_serial()}")
+        self._storage.store(self._world.machines["voter"], [digest])
+        games = self._rng.choice((50, 4 * WINDOW_GAMES))
+        self._send(AddGames(digest, 1_000, self._rng.choice(CONFIGS), "voter", games))
+
+    def _remove_files(self) -> None:
+        """Remove a game file. If the champion is named too, the command is refused after its first deletion."""
+        state, key = self._world.state, self._rng.choice(CONFIGS)
+        files = [file[1] for file in state.index.games.get(key, ())]
+        if files and key in state.index.champions:
+            game_file = self._rng.choice(files)
+            digests = self._rng.choice(((game_file,), (game_file, state.index.champions[key])))
+            self._send(RemoveArtifacts(REASON, digests))
+
+    def _start_branch(self) -> None:
+        parent, group = self._rng.choice(CONFIGS), f"b{self._world.next_serial()}"
+        spec = BranchSpec(f"{parent}.{group}", parent, group, machine_ms=3 * HOUR_MS, anew=self._rng.random() < 0.2)
+        if self._rng.random() < 0.5:
+            spec = replace(spec, changes={"training.window_games": str(WINDOW_GAMES // 6)})
+        self._send(StartBranches((spec,)))
+        minutes = self._rng.uniform(30, 180)
+        if self._rng.random() < 0.6:
+            self._send_later(minutes, TakeOverBranch(spec.branch, REASON))
+            self._send_later(minutes + self._rng.uniform(1, 240), TakeBackBranch(spec.branch, REASON))
+        else:
+            self._send_later(minutes, EndBranch(spec.branch, "cancelled", REASON))
+        self._world.schedule(minutes - 2, partial(self._start_test, spec.branch))
+
+    def _start_population(self) -> None:
+        parent, group = self._rng.choice(CONFIGS), f"p{self._world.next_serial()}"
+        rate = "training.stage.params.lr"
+        members = tuple(
+            BranchSpec(f"{parent}.{group}-{number}", parent, group, {rate: f'"0.{number}"'}, shares_games=True)
+            for number in (1, 2)
+        )
+        self._send(StartPopulation(members, {rate: "0.1..0.9"}, 6 * HOUR_MS, 1))
+
+    def _start_test(self, config: str = "") -> None:
+        config = config or self._rng.choice(CONFIGS)
+        champions = queries.champion_history(self._world.state, config.partition(".")[0])[:2]
+        if len(champions) == 2:
+            players = tuple(f"{digest}@policy-only" for digest in champions)
+            name = f"test-{self._world.next_serial()}"
+            self._send(StartPlan2(name, config, Format.SEQUENTIAL, players, 600, sprt=OneSidedSprt(0, 40_000)))
+
+    def _roll_back_champion(self) -> None:
+        key = self._rng.choice(CONFIGS)
+        champions = queries.champion_history(self._world.state, key)
+        if len(champions) > 1:
+            command = RollbackModel(key, self._rng.choice(champions[1:4]), champions[0], REASON)
+            self._send_later(self._rng.choice((0, 0, 30)), command)
+
+    def _pin_champion(self) -> None:
+        if champion := queries.champion_digest(self._world.state, self._rng.choice(CONFIGS)):
+            self._send(KeepModel(champion, True))
+
+    def _change_price(self) -> None:
+        self._send(setting(f"machine/{self._choose_permanent_node()}", Machine(cents=self._rng.randrange(10, 200))))

@@ -1,0 +1,64 @@
+"""Everything that exists in one run: the cluster, the machines and the clock."""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections import Counter
+from collections.abc import Callable
+
+from statemachine.state import State
+from tests.simulation.cluster.cluster import SimulatedCluster
+from tests.simulation.cluster.findings import Findings
+from tests.simulation.cluster.machines import Machine
+from tests.simulation.cluster.units import HOUR_MS, MINUTE_MS, STEP_MS
+
+
+class World:
+    def __init__(self, rng: random.Random, level: int, trace: Callable[[str], None] | None = None) -> None:
+        self.rng = rng
+        #: The time outside the cluster. Unlike the cluster clock, a restore does not set it back.
+        self.now_ms = 0
+        self.findings = Findings(lambda: self.now_ms)
+        self.cluster = SimulatedCluster(rng, self.findings, level)
+        #: The machines that exist, including those that are switched off. Their disks are intact.
+        self.machines: dict[str, Machine] = {}
+        #: How often each fault and operator action happened.
+        self.event_counts: Counter[str] = Counter()
+        self._trace = trace
+        self._timers: list[tuple[int, int, Callable[[], object]]] = []
+        self._serial = 0
+
+    @property
+    def state(self) -> State:
+        return self.cluster.state
+
+    def next_serial(self) -> int:
+        self._serial += 1
+        return self._serial
+
+    def record_event(self, event: str, subject: object = "") -> None:
+        self.event_counts[event] += 1
+        if self._trace is not None:
+            self._trace(f"{self.now_ms / HOUR_MS:6.2f} h  {event} {subject}")
+
+    def is_due_at_random(self, mean_minutes: float) -> bool:
+        """Return whether an event that occurs every `mean_minutes` on average occurs in this step."""
+        return self.rng.random() < STEP_MS / (mean_minutes * MINUTE_MS)
+
+    def is_due_every(self, minutes: int) -> bool:
+        return self.now_ms % (minutes * MINUTE_MS) == 0
+
+    def schedule(self, minutes: float, action: Callable[[], object]) -> None:
+        heapq.heappush(self._timers, (self.now_ms + int(minutes * MINUTE_MS), self.next_serial(), action))
+
+    def advance_clock(self) -> None:
+        """Advance both clocks by one step, and run the scheduled actions that are due."""
+        self.now_ms += STEP_MS
+        self.cluster.advance_clock()
+        while self._timers and self._timers[0][0] <= self.now_ms:
+            heapq.heappop(self._timers)[2]()
+
+    def is_stored(self, digest: str) -> bool:
+        """Return whether a file is on an intact disk, even on one that is switched off."""
+        return any(digest in machine.disk for machine in self.machines.values())

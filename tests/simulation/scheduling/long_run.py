@@ -1,0 +1,109 @@
+"""`make fleet ARGS="--days 60"`: months of unattended operation on 8 GPUs, with two configs and an export step."""
+
+from __future__ import annotations
+
+import statistics
+import time
+import timeit
+from collections.abc import Iterator
+from typing import Any
+
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.controllers.training.window import window_size_in_games
+from statemachine.schema.jobs import Job
+from tests.simulation.scheduling.simulation import Simulation, read
+
+CONFIGS = ("hex8_2p", "square8_2p")
+STEP_S = 360
+#: the exports of the champion, of a candidate and of the next training
+EXPORTS = 3
+#: A window ends with a whole file, and files arrive between two retention passes.
+TOLERANCE = 1.1
+#: Size of one simulated self-play game.
+BYTES_PER_GAME = 100
+
+
+class LongRun(Simulation):
+    """A simulation with coarse steps that checks the stored bytes every hour and the window of every training."""
+
+    def __init__(self, seed: int = 1, **training: Any) -> None:
+        description = read()
+        description["machines"] = [machine for machine in description["machines"] if machine["name"] == "4090"]
+        # Any startup time would be rounded up to a whole step.
+        description["jobs"]["start_s"] = 0
+        # Nodes send one heartbeat per step.
+        silence_ms = 10 * STEP_S * 1_000
+        description["settings"] = {
+            "timing": {
+                "suspect_after_ms": silence_ms,
+                "dead_after_ms": 2 * silence_ms,
+                "lease_ms": {"default": silence_ms, "training": silence_ms},
+                "start_within_ms": 10 * silence_ms,
+            }
+        }
+        super().__init__(description, seed, STEP_S)
+        export = {"name": "export", "stage": {"template": "training"}}
+        for key in self.configs:
+            changes = {"steps": [export], "training": training} if key in CONFIGS else {"enabled": False}
+            self.change(f"config/{key}", changes)
+        self.fleet.policies = [policy for policy in self.fleet.policies if policy is not expire_artifacts]
+        #: For each config's latest export: games required by the settings, games read, and files read.
+        self.last_read = dict.fromkeys(CONFIGS, (0, 0, 0))
+        #: Peak storage of any config, as a multiple of its training window.
+        self.most_windows = 0.0
+
+    def window(self, key: str, games: int | None = None) -> int:
+        """Return a config's training window in games, either now or after `games` games had been played."""
+        state = self.fleet.state
+        return window_size_in_games(state.configs()[key].training, state.totals[key].games if games is None else games)
+
+    def stored_bytes(self, key: str) -> int:
+        return sum(row.size_bytes for row in self.fleet.state.artifacts.values() if row.config == key)
+
+    def _start(self, job: Job) -> None:
+        super()._start(job)
+        if job.work_type != "export":
+            return
+        state = self.fleet.state
+        files = state.work[job.work].reads
+        games = sum(state.artifacts[digest].counts["games"] for digest in files)
+        played = int(state.work[job.work.removesuffix("-export")].spec.params["games_seen"])
+        wanted = min(played, self.window(job.config, played))
+        assert games >= wanted, f"{job.work} reads {games} games, but its window has {wanted}"
+        self.last_read[job.config] = wanted, games, len(files)
+
+    def run_hour(self) -> None:
+        """Simulate one hour, let retention catch up, and check the stored bytes."""
+        self.run(self.elapsed_s / 3600 + 1)
+        state = self.fleet.state
+        while commands := expire_artifacts(state):
+            before = len(state.artifacts)
+            self.fleet.apply(*commands, step_ms=0)
+            assert len(state.artifacts) == before - len(commands), "retention proposed to delete a needed file"
+        for key in filter(state.totals.__contains__, CONFIGS):
+            windows = self.stored_bytes(key) / (BYTES_PER_GAME * self.window(key))
+            assert windows <= TOLERANCE * (state.retention.window_multiple + EXPORTS), f"{key} stores {windows} windows"
+            self.most_windows = max(self.most_windows, windows)
+
+    def report_days(self, days: int) -> Iterator[str]:
+        """Run for `days` days, and yield the rows of a table about the first config as they become available."""
+        key, state = CONFIGS[0], self.fleet.state
+        yield f"{len(self.cards)} GPUs; files and models of both configs, the other columns of {key}"
+        yield "day   files  models    window  games read  files read  exports  stored windows  retention ms"
+        for day in range(1, days + 1):
+            for _ in range(24):
+                self.run_hour()
+            if day in (1, days) or day % 10 == 0:
+                took_ms = 1_000 * statistics.median(
+                    timeit.repeat(lambda: expire_artifacts(state), timer=time.process_time, number=1)
+                )
+                wanted, games, files = self.last_read[key]
+                yield (
+                    f"{day:>3}{len(state.artifacts):>8,}{len(state.models):>8,}{wanted:>10,}{games:>12,}"
+                    f"{files:>12,}{len(state.index.artifacts.get(('dataset', key), ())):>9}"
+                    f"{self.stored_bytes(key) / (BYTES_PER_GAME * self.window(key)):>16.1f}{took_ms:>14.1f}"
+                )
+        yield (
+            f"Every training read its whole window. No config stored more than {self.most_windows:.1f} windows. "
+            f"{len(self.fleet.refused)} refused commands, {self.fleet.machine.internal_errors} internal errors."
+        )

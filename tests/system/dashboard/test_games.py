@@ -1,0 +1,86 @@
+"""Tests of the game replay view: board types, keyboard navigation, sorting and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from executors.agent.interactive.show import GameDisplayError
+from executors.engines.positions import Position
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
+from statemachine.commands.artifacts import RegisterArtifact
+from tests.system.dashboard.page import Page, numbers
+from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.support.memory_replica import MemoryReplica
+from tests.support.served import served
+
+SQUARES = (
+    Position(board=("..", "1."), player=2, move=((0, 1),), text="b2", policy=((0, 1, 0.9),), value=(0.25, 0.75)),
+    Position(board=(".2", "1."), player=1, move=((0, 0),), labels=((1, 0, "K"),)),
+    Position(board=("12", "1."), value=(1.0, 0.0)),
+)
+HEXAGONS = (Position(board=(" a.", ".A3", "4. "), grid="hex", player=4, move=((1, 0), (0, 2))), Position(board=("4",)))
+TEXT = (Position(board=("<b>two</b> pairs",), grid="text"),)
+FILE = f"#games/{CONFIG}/{'ab' * 32}"
+GAMES = {1: TEXT, 2: HEXAGONS, 3: SQUARES}
+
+
+@pytest.fixture
+def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
+    async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
+        if number not in GAMES:
+            raise GameDisplayError("broken-viewer")
+        return GAMES[number]
+
+    services.files.read_game = read_game
+    replica.run(RegisterArtifact("ab" * 32, 9, "games", CONFIG, "gpu-1"))
+    with served(create_app(services)) as url:
+        yield url
+
+
+def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> None:
+    address = f"{url}/{FILE}"
+    page.open(f"{address}/3")
+    page.wait("b2", ".turn")
+    assert page.numbers("h1") == [1, 2], "the winner and the number of moves"
+    assert page.numbers(".turn") == [2]
+    assert "90%" in page.text(".game")
+    assert "75 %" in page.text(".expected")
+    page.press("ARROW_RIGHT")
+    assert page.numbers(".steps-of-game") == [2, 2]
+    assert "K" in page.text(".game")
+    page.press("END")
+    assert page.numbers(".turn") == [1], "the winner"
+    assert page.run("return document.querySelectorAll('.board .mark').length") == 3
+    page.press("ARROW_RIGHT")
+    page.press("ARROW_LEFT")
+    assert page.numbers(".steps-of-game") == [2, 2]
+    page.follow(f"{FILE}/2")
+    page.wait("4", ".turn")
+    assert page.run(
+        "return [document.querySelectorAll('.board .cell').length, document.querySelectorAll('.move').length]"
+    ) == [7, 2]
+    page.follow(f"{FILE}/1")
+    page.wait("<b>two</b> pairs", ".lines")
+    page.open(f"{address}/4")
+    page.wait("broken-viewer", ".game .bad")
+    assert page.numbers(".game .bad") == [4]
+
+
+def test_games_can_be_sorted_by_length_and_by_comeback(page: Page, url: str) -> None:
+    page.open(f"{url}/{FILE}/2")
+    page.click("#order button:nth-child(2)")  # longest first
+    page.until(lambda: page.count("#order li") == 3, "all games to be read")
+    assert [numbers(text) for text in page.texts("#order li .dim")] == [[2], [1], [0]]
+    page.click("#order button:nth-child(3)")  # the winner's lowest expected score first
+    assert page.numbers("#order li .dim") == [25]
+    page.click("#order a")
+    page.wait("b2", ".turn")
+
+
+def test_config_without_stored_games_shows_a_message(page: Page, url: str) -> None:
+    page.open(f"{url}/#games/square8_2p")
+    page.wait("square8_2p", "#games > p:not(.dim)")
+    assert not page.count(".game")

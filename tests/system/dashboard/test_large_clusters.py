@@ -1,0 +1,33 @@
+"""Tests of the dashboard on a cluster with hundreds of nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ringrift_cluster.api.app import create_app
+from tests.system.dashboard.page import Page
+from tests.support.feeding import Voter, services_of
+from tests.support.grown import Size, grown
+from tests.support.served import served
+
+
+def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(page: Page, tmp_path: Path) -> None:
+    voter = Voter("node-0", tmp_path)
+    voter.adopt(grown(Size(nodes=500, configs=12, models=60, matches=240, waiting=0, busy=1)))
+    with served(create_app(services_of(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
+        page.open(url)
+        page.until(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
+        requests = page.run("return performance.getEntriesByType('resource').map((entry) => entry.name)")
+        assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
+        page.wait_until_loaded()
+        sizes = page.run("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
+        assert 0 < sum(sizes) < 300_000, "the size of the first load"
+        games = page.run("return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)")
+        assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
+        page.follow("#nodes", "nav")
+        page.until(lambda: page.numbers(".pager") == [1, 50, 500], "the first page of nodes")
+        page.type("input[name=text]", "node-31")
+        page.until(lambda: page.numbers(".pager") == [1, 11, 11], "the matching nodes")
+        page.click("th button[name=node_id]")
+        page.wait("node-319", ".paged tbody tr")
+        page.browser.get("about:blank")

@@ -1,0 +1,54 @@
+"""Tests of the live loss curves of a running training job, shown with those of the previous job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from executors.tracking.tensorboard import ScalarPoint
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
+from statemachine.commands.peers import JoinPeer
+from statemachine.types import PeerFacts
+from tests.system.dashboard.page import Page
+from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.support.memory_replica import MemoryReplica
+from tests.support.served import served
+from tests.support.trainings import add_losses, begin_training
+
+
+def report_losses(services: Services, generation: int, steps: range) -> None:
+    points = [ScalarPoint(step, 1e9 + step, {"policy_loss": 3 / (1 + step), "value_loss": 0.5}) for step in steps]
+    add_losses(services.files.logs.data_dir, CONFIG, generation, points)
+
+
+@pytest.fixture
+def url(services: Services) -> Iterator[str]:
+    with served(create_app(services)) as url:
+        yield url
+
+
+def test_loss_curves_update_live_and_include_the_previous_training_job(
+    page: Page, url: str, services: Services, replica: MemoryReplica
+) -> None:
+    node_id = replica.status().node_id
+    replica.run(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
+    replica.run(begin_training(replica.run, CONFIG, 6, node_id))
+    finish_command = begin_training(replica.run, CONFIG, 7, node_id)
+    report_losses(services, 6, range(40))
+    report_losses(services, 7, range(10))
+    page.open(f"{url}/#config/{CONFIG}")
+    page.wait("g6", "#losses .key-list")
+    while_running = page.wait("g7", "#losses h2")
+    assert "policy loss 0.3" in page.text("#losses")
+    report_losses(services, 7, range(10, 30))
+    page.refresh_until("policy loss 0.1", "#losses")
+    page.run("document.querySelector('#losses svg[tabindex]').focus()")
+    page.press("ARROW_LEFT")
+    assert "g7" not in page.wait("g6 0.0769", "#losses .reading"), "g7 has not reached step 38"
+    report_losses(services, 7, range(30, 60))
+    replica.run(finish_command)
+    page.refresh_until("policy loss 0.05", "#losses")
+    page.until(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
+    assert page.console_messages() == []

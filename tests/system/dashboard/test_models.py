@@ -1,0 +1,133 @@
+"""Tests of the model view: provenance, match results, and the actions that a user can take on a model."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+from selenium import webdriver
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.jobs import CompleteJob, ReportJob
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.types import Input, Output
+from tests.system.dashboard.page import DIALOG, Page
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
+from tests.support.cluster import eventually
+from tests.support.memory_replica import MemoryReplica
+from tests.support.served import served
+from tests.support.state_machine import pairs
+
+pytestmark = pytest.mark.usefixtures("newest")
+
+
+@pytest.fixture
+def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -> Iterator[str]:
+    train_model(replica, "a3" * 32, DIGEST, "0.001")
+    train_model(replica, "a4" * 32, "a3" * 32, "0.0005")
+    result = pairs(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
+    replica.run(RecordMatch("m-9", CONFIG, result))
+    with served(create_app(services)) as url:
+        yield url
+        browser.get("about:blank")
+
+
+def train_model(replica: MemoryReplica, digest: str, parent: str, rate: str) -> None:
+    """Train a model on games that the champion played, for 15 s on gpu-1."""
+    work, games = f"learn-{digest[:2]}", digest[::-1]
+    replica.run(
+        RegisterArtifact(games, 9, "games", CONFIG, "gpu-1", counts={"games": 1_500}),
+        AddWork(
+            work=work,
+            work_type="training",
+            config=CONFIG,
+            template="selfplay",
+            params={"learning_rate": rate},
+            inputs=(Input("games", games), Input("init", parent)),
+        ),
+        PlaceWork(work, "gpu-1", replica.live_state().peers["gpu-1"].incarnation),
+    )
+    job = replica.live_state().jobs[f"{work}.1"]
+    replica.run(ReportJob(job.job, job.fence, "running"))
+    replica.tick(15_000)
+    output = Output(path="model.pt", digest=digest, size_bytes=4_100_000, kind="model")
+    replica.run(CompleteJob(job.job, job.fence, outputs=(output,)))
+
+
+def event_details(replica: MemoryReplica, kind: str) -> list[str]:
+    """Return the details of all events of detail type, as strings."""
+    return [str(event.detail) for event in replica.live_state().events.values() if event.kind == kind]
+
+
+def test_model_view_shows_provenance_and_match_results(page: Page, url: str) -> None:
+    page.open(f"{url}/#model/{CONFIG}/g2")
+    assert "± " in page.wait("g2", "#model h1")
+    row = page.text("#matches")
+    assert "42–0–18" in row
+    assert len(page.numbers("#matches tbody td:last-child")) == 4, "the Elo difference and its labelled interval"
+    assert page.console_messages() == []
+    page.follow(f"#model/{CHAMPION}", "#matches")
+    page.wait("g1", "#model h1")
+    assert "18–0–42" in page.text("#matches")
+    page.open(f"{url}/?3#model/{CONFIG}/g4")
+    assert "±" not in page.wait("g4", "#model h1")
+    provenance = page.text("#origin")
+    assert page.texts("#origin .line-of-models li") == ["g2", "g3", "g4"]
+    for pattern in (r"learning_rate.*0\.0005.*0\.001", "1,500", "^gpu-1", "^15 s$", r"3\.9 MiB.*gpu-1"):
+        assert re.search(pattern, provenance, re.MULTILINE), pattern
+    page.open(f"{url}/?again#model/{CONFIG}/g77")
+    page.wait("g77", "main .bad")
+
+
+def test_keep_and_promote_record_their_reasons(page: Page, url: str, replica: MemoryReplica) -> None:
+    page.open(f"{url}/#model/{DIGEST}")
+    page.follow("#keep/")
+    page.submit("published")
+    assert replica.machine.state.models[DIGEST].kept
+    assert "published" in event_details(replica, "ModelKept")[0]
+    page.press("ESCAPE")
+    page.follow("#promote/")
+    page.submit("arena-winner")
+    assert replica.machine.state.index.champions[CONFIG] == DIGEST
+    page.press("ESCAPE")
+    page.wait("arena-winner", "#model")
+    assert not page.count('a[href^="#promote/"]')
+
+
+def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
+    page: Page, url: str, replica: MemoryReplica
+) -> None:
+    page.open(f"{url}/#model/{DIGEST}")
+    page.follow("#test/")
+    page.submit("is search worth it?", "form:has([name=opponent])")
+    page.wait("is search worth it?", "#abtest")
+    assert page.numbers("#test-facts dd") == [0, 250], "the finished and the planned games"
+    (plan,) = replica.machine.state.plans.values()
+    assert plan.spec.note == "is search worth it?"
+    page.follow(f"#model/{DIGEST}")
+    assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
+    page.follow("#test/")
+    page.submit("after the fix", "form:has([name=mode])")
+    eventually(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the dialog to close")
+    eventually(
+        lambda: any("after the fix" in detail for detail in event_details(replica, "OperatorActed")), "the event"
+    )
+
+
+def test_tournament_can_be_started_from_the_config_view(page: Page, url: str, replica: MemoryReplica) -> None:
+    page.open(f"{url}/#config/{CONFIG}")
+    page.follow("#cup/")
+    page.wait_for(f"{DIALOG} [name=players]")
+    page.run("document.querySelector('dialog [name=players]').value = 'g77, random'")
+    page.submit("who is best?")
+    page.wait("g77", f"{DIALOG} .feedback")
+    assert not replica.machine.state.plans
+    page.run("document.querySelector('dialog form').reset()")
+    page.run("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
+    page.submit("who is best?")
+    page.wait("who is best?", f"{DIALOG} h2")
+    assert page.numbers(f"{DIALOG} .lead") == [0, 3], "finished matches and all matches"

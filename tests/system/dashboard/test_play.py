@@ -1,0 +1,110 @@
+"""Tests of playing against a model in the dashboard, by mouse and by keyboard, including errors."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from executors.agent.interactive.engine_process import EngineProcess
+from executors.engines.protocol import Turn
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
+from statemachine.settings.templates import Template
+from tests.system.dashboard.page import Page
+from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
+from tests.support.cluster import eventually
+from tests.support.served import served
+
+#: A two-player game. A move places a piece or moves one to a free cell, and the player who fills the last cell wins.
+PROGRAM = """
+import json, sys
+for line in sys.stdin:
+    moves, cells = json.loads(line)["moves"], ["."] * 6
+    for at, move in enumerate(moves):
+        *source, target = map(int, move.split("-"))
+        for cell in source:
+            cells[cell] = "."
+        cells[target] = str(at % 2 + 1)
+    player = str(len(moves) % 2 + 1)
+    free = [at for at, sign in enumerate(cells) if sign == "."]
+    response = {"board": ["".join(cells[:3]), "".join(cells[3:])], "player": int(player)}
+    place = lambda at: [at // 3, at % 3]
+    if free:
+        possible = {str(at): [place(at)] for at in free}
+        own = [at for at, sign in enumerate(cells) if sign == player]
+        if len(free) > 2:
+            possible |= {f"{a}-{b}": [place(a), place(b)] for a in own for b in free}
+        response |= {"moves": possible, "choice": str(free[0]), "value": [0.6, 0.4], "policy": [[*place(free[0]), 1]]}
+    else:
+        response["value"] = [float(player == "2"), float(player == "1")]
+    print(json.dumps(response), flush=True)
+"""
+
+
+@pytest.fixture
+def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]:  # noqa: F811
+    path = tmp_path / "program.py"
+    path.write_text(PROGRAM)
+    program = EngineProcess(tmp_path / "played", Template(argv=("{python}", str(path))), path, CONFIG, {})
+
+    async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
+        return await asyncio.to_thread(program.play, moves, player)
+
+    services.files.play = play
+    with served(create_app(services)) as url:
+        yield url
+    program.close()
+    program.wait()
+
+
+def count_pieces(page: Page) -> int:
+    return int(page.run("return document.querySelectorAll('.board .mark').length"))
+
+
+def wait_for_turn(page: Page, piece_count: int) -> list[float]:
+    """Wait for the user's turn on a board with `piece_count` pieces, and return the status line's numbers."""
+    page.until(lambda: count_pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces")
+    return page.numbers(".turn")
+
+
+def test_game_can_be_played_with_only_the_keyboard(page: Page, url: str) -> None:
+    page.open(f"{url}/#play/{CONFIG}")
+    wait_for_turn(page, 0)
+    page.press("ARROW_RIGHT")
+    page.press("ARROW_UP")
+    assert page.numbers(".turn") == [1], "the move under the cursor"
+    page.press("ENTER")
+    assert wait_for_turn(page, 2)[:2] == [2, 0], "the opponent and its move"
+    page.press("BACKSPACE")
+    for piece_count in (0, 2, 4):
+        wait_for_turn(page, piece_count)
+        page.press("ENTER")
+    eventually(lambda: count_pieces(page) == 6, "the end of the game")
+    assert "g1" in page.text("h1"), "the winner"
+    assert page.console_messages() == []
+
+
+def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, url: str) -> None:
+    page.open(f"{url}/#games/{CONFIG}")
+    page.open(f"{url}/#play/{CONFIG}/g1")
+    wait_for_turn(page, 0)
+    page.click(".game .choices button:last-child")  # a new game as player 2
+    assert wait_for_turn(page, 1)[:2] == [1, 0]
+    page.click(".hit")
+    assert wait_for_turn(page, 3)[:2] == [1, 2]
+    page.click(".game button[aria-pressed]")  # hints
+    page.wait("100%", ".game")
+    # The first click picks the user's own piece, and the second its destination.
+    page.click(".hit")
+    page.click(".hit")
+    assert wait_for_turn(page, 4)[:2] == [1, 1]
+    page.click(".game .choices button:first-child")  # undo
+    wait_for_turn(page, 3)
+
+
+def test_unknown_model_shows_an_error(page: Page, url: str) -> None:
+    page.open(f"{url}/#play/{CONFIG}/g77")
+    page.wait("g77", "main .bad")
