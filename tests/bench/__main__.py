@@ -4,7 +4,7 @@
 
 Default parts: etcd propose cluster postgres failover feed heartbeats
 
-Parts that run only when named, each with its own table: state_machine api_requests executor selfplay million transfers
+Parts that run only when named, each with its own table: state_machine api_requests executor million transfers
 dashboard growth aged_state placing answers
 """
 
@@ -20,7 +20,6 @@ ALONE = (
     "state_machine",
     "api_requests",
     "executor",
-    "selfplay",
     "million",
     "transfers",
     "dashboard",
