@@ -27,8 +27,8 @@ from statemachine.commands import decode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts
 from tests.bench.feed import cpu_percent
-from tests.system.dashboard.conftest import new_browser
 from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.system.dashboard.conftest import new_browser
 
 GIB = 2**30
 BATCH_SIZE = 100

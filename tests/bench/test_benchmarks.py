@@ -27,7 +27,7 @@ def test_table_compares_results_and_lists_missing_measurements() -> None:
     assert table[-1] == "Not measured: PostgreSQL is not installed"
 
 
-@pytest.mark.long("bench-tests")
+@pytest.mark.long("test-benchmarks")
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_the_client_of_etcd_puts() -> None:
     with tempfile.TemporaryDirectory() as folder:
@@ -42,7 +42,7 @@ def test_the_client_of_etcd_puts() -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("bench-tests")
+@pytest.mark.long("test-benchmarks")
 def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
     results = Results()
     with cluster.voters() as one:

@@ -64,7 +64,7 @@ def mixed(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestCluste
         cluster.stop()
 
 
-@pytest.mark.parametrize("mixed", [1, pytest.param(3, marks=pytest.mark.long("upgrade"))], indirect=True)
+@pytest.mark.parametrize("mixed", [1, pytest.param(3, marks=pytest.mark.long("test-upgrade"))], indirect=True)
 def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed: TestCluster) -> None:
     written = 0
 

@@ -27,9 +27,9 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
+from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.run import PROGRAM
-from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 ROOT = Path(__file__).parents[2]
 #: The number of items that are queued or running at any time.

@@ -19,9 +19,10 @@ from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.settings import codec as settings_codec
-from tests.docs.reference.monitoring import metrics_page
 from tests.compat.released.interface import answers, metrics, variables
+from tests.docs.reference.monitoring import metrics_page
 from tests.support.endpoints import ENDPOINTS
+from tests.support.long_checks.catalog import MAKEFILES
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -343,7 +344,7 @@ def test_every_variable_that_a_document_names_is_read(document: Path) -> None:
 
 @each_document
 def test_every_target_of_make_that_a_document_names_exists(document: Path) -> None:
-    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), flags=re.MULTILINE)
+    targets = re.findall(r"^([a-z-]+):", "".join(file.read_text() for file in MAKEFILES), flags=re.MULTILINE)
     text = without_output(document.read_text(encoding="utf-8"))
     code = "\n".join([*inline_code(text), *(body for _, body in FENCED_BLOCK.findall(text))])
     named = re.findall(r"^ *make ([a-z-]+)", code, flags=re.MULTILINE)

@@ -14,7 +14,7 @@ from tests.executors.nvml import Driver
 from tests.support.sshd import Sshd, missing
 
 
-@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("fleet"))], scope="session")
+@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("test-slow"))], scope="session")
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
     if why := missing(request.param):
         pytest.skip(why)

@@ -1,4 +1,6 @@
-"""Runs a cluster and jobs on other interpreters: `make pythons`, or `python -m tests.external.interpreters [PYTHON ...]`.
+"""Runs a cluster and jobs on other interpreters: `make test-python-versions`.
+
+    python -m tests.external.interpreters [PYTHON ...]
 
 For each interpreter, a voter and a follower talk over TLS, a job runs on the follower and another on an SSH host, and
 `doctor` examines all three. Without arguments the interpreters are conda-forge's oldest and newest supported ones and

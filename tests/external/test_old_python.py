@@ -13,7 +13,7 @@ from ringrift_cluster.fleet import wheel
 from tests.system.cluster.test_fleet import Operator
 
 PYTHON_310 = os.environ.get("RINGRIFT_TEST_PYTHON310", "")
-pytestmark = [pytest.mark.cluster, pytest.mark.long("old-python")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-old-python")]
 
 
 def test_a_node_gets_its_own_interpreter_and_the_pinned_libraries(tmp_path: Path) -> None:

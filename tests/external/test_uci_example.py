@@ -1,4 +1,4 @@
-"""The example project for UCI engines, with Debian's Stockfish and a faulty engine. `make uci` runs these tests."""
+"""The example project for UCI engines, with Debian's Stockfish and a faulty engine. Run `make test-uci`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from tests.ringrift_cluster.projects.test_checkout_files import git
 from tests.support.cluster import TestCluster, eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("uci")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-uci")]
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "uci"
 STOCKFISH = Path("/usr/games/stockfish")

@@ -16,7 +16,7 @@ from tests.support.killed import DATA, DIGEST, STEPS, KeptMachine, perform, whol
 ROOT = Path(__file__).resolve().parents[2]
 #: The minimum number of kill points in a step.
 FEWEST = 2
-#: `make test` kills a step at every Nth point, by default every second; `make chaos` kills it at every point
+#: `make test` kills a step at every Nth point, by default every second; `make test-chaos` kills it at every point
 STRIDES = {"fetch": 4, "copy": 5, "send": 5, "scrub": 5}
 
 
@@ -41,7 +41,7 @@ def check(step: str, root: Path, *, ended: bool) -> None:
     assert {holder for holder in row.holders if holder not in missing | bad}, "the last good copy is gone"
 
 
-@pytest.fixture(scope="module", params=["sampled", pytest.param("all", marks=pytest.mark.long("chaos"))])
+@pytest.fixture(scope="module", params=["sampled", pytest.param("all", marks=pytest.mark.long("test-chaos"))])
 def killed(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> tuple[Path, dict[str, list[int]]]:

@@ -47,7 +47,7 @@ def spoil(path: Path) -> None:
 # --- spreading ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long("fleet")
+@pytest.mark.long("test-slow")
 def test_fifty_nodes_get_one_file_and_nobody_sends_it_more_than_three_times(tmp_path: Path) -> None:
     check_spreading(tmp_path, node_count=50, size_bytes=3_000_000)
 

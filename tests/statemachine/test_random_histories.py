@@ -581,6 +581,6 @@ TestHistories = pytest.mark.many_cases(Histories.TestCase)
 TestHistories.settings = settings(max_examples=20, stateful_step_count=50, suppress_health_check=list(HealthCheck))
 
 
-@pytest.mark.long("fuzz")
+@pytest.mark.long("test-fuzz")
 def test_many_more_histories() -> None:
     run_state_machine_as_test(Histories, settings=settings(TestHistories.settings, max_examples=200))

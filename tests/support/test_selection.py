@@ -7,7 +7,7 @@ import pytest
 
 def test_plain(): pass
 
-@pytest.mark.long("fuzz")
+@pytest.mark.long("test-fuzz")
 def test_long(): pass
 
 @pytest.mark.skipif(True, reason="promtool is not installed")
@@ -22,7 +22,7 @@ def test_root(): pytest.skip("unsupported here: needs root")
     [
         ("", [], {"passed": 1, "skipped": 3, "deselected": 1}),
         ("true", [], {"passed": 1, "skipped": 1, "errors": 2, "deselected": 1}),
-        ("", ["--long", "fuzz"], {"passed": 1, "skipped": 1, "deselected": 3}),
+        ("", ["--long", "test-fuzz"], {"passed": 1, "skipped": 1, "deselected": 3}),
         ("", ["--long", "fleet"], {"skipped": 1, "deselected": 4}),
     ],
 )

@@ -11,10 +11,10 @@ from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from tests.system.dashboard.conftest import browser, page  # noqa: F401 - fixtures
-from tests.system.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, orders, replica, services  # noqa: F401
 from tests.support.served import served
+from tests.system.dashboard.conftest import browser, page  # noqa: F401 - fixtures
+from tests.system.dashboard.page import DIALOG, Page
 
 VIEWS = ("strength", "branches", "tests", "games", "nodes", "queue", "jobs")
 VIEWS += (f"config/{CONFIG}", f"model/{CHAMPION}", "node/gpu-1")

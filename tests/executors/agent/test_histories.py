@@ -86,7 +86,7 @@ async def trouble(one: Node, dice: random.Random) -> None:
         cluster.cut = False
 
 
-@pytest.mark.parametrize(("items", "max_rolls"), [(6, 60), pytest.param(20, 250, marks=pytest.mark.long("chaos"))])
+@pytest.mark.parametrize(("items", "max_rolls"), [(6, 60), pytest.param(20, 250, marks=pytest.mark.long("test-chaos"))])
 def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
     tmp_path: Path, items: int, max_rolls: int
 ) -> None:

@@ -58,7 +58,8 @@ def random_games(game: OpenSpielGame, count: int) -> shards.Positions:
 
 
 @pytest.mark.parametrize(
-    "rules", ["dots_and_boxes", *(pytest.param(rules, marks=pytest.mark.long("openspiel")) for rules in VARIED_GAMES)]
+    "rules",
+    ["dots_and_boxes", *(pytest.param(rules, marks=pytest.mark.long("test-openspiel")) for rules in VARIED_GAMES)],
 )
 def test_one_generation_is_played_trained_gated_replayed_and_played_against(tmp_path: Path, rules: str) -> None:
     def run(workload: object, name: str, *words: object) -> Path:

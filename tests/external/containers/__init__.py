@@ -1,1 +1,1 @@
-"""Tests of the image, the Compose file and the Kubernetes manifests: `make containers` and `make manifests`."""
+"""Tests of the image, the Compose file and the Kubernetes manifests: `make test-containers`, `make test-manifests`."""

@@ -20,8 +20,8 @@ from tests.support.cluster import eventually
 from tests.support.selection import UNSUPPORTED
 
 pytestmark = [
-    pytest.mark.long("containers"),
-    pytest.mark.skipif("CONTAINER_TESTS_IMAGE" not in os.environ, reason=f"{UNSUPPORTED}run make containers"),
+    pytest.mark.long("test-containers"),
+    pytest.mark.skipif("CONTAINER_TESTS_IMAGE" not in os.environ, reason=f"{UNSUPPORTED}run make test-containers"),
 ]
 
 

@@ -22,8 +22,10 @@ from tests.support.cluster import eventually, free_ports
 
 PROGRAMS = ("etcd", "kube-apiserver", "kubectl", "docker-compose")
 pytestmark = [
-    pytest.mark.long("manifests"),
-    pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason="run make manifests, which installs the tools"),
+    pytest.mark.long("test-manifests"),
+    pytest.mark.skipif(
+        not all(map(shutil.which, PROGRAMS)), reason="run make test-manifests, which installs the tools"
+    ),
 ]
 
 #: Runs a shell script, with optional standard input, in which kubectl connects to the test's API server.

@@ -1,1 +1,1 @@
-"""Runs the KataGo example; see `make katago`."""
+"""Runs the KataGo example; see `make test-katago`."""

@@ -1,1 +1,1 @@
-"""The shipped templates against a real checkout (`make scripts`)."""
+"""The shipped templates against a real checkout (`make test-ringrift`)."""

@@ -1,1 +1,1 @@
-"""Tests against real Slurm daemons. Run them with `make slurm`."""
+"""Tests against real Slurm daemons. Run them with `make test-slurm`."""

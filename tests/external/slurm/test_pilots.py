@@ -17,16 +17,16 @@ from statemachine.commands.work import AddWork, CancelWork
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import nvml
-from tests.system.nemesis.credentials import Credentials
 from tests.external.slurm.daemons import Slurm
 from tests.support.cluster import TestCluster, eventually
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 from tests.support.state_machine import setting
+from tests.system.nemesis.credentials import Credentials
 
 pytestmark = [
-    pytest.mark.long("slurm"),
-    pytest.mark.skipif(not os.environ.get("SLURM_TESTS_ISOLATED"), reason=f"{UNSUPPORTED}run `make slurm`"),
+    pytest.mark.long("test-slurm"),
+    pytest.mark.skipif(not os.environ.get("SLURM_TESTS_ISOLATED"), reason=f"{UNSUPPORTED}run `make test-slurm`"),
 ]
 
 PROVIDER = (sys.executable, "-m", "ringrift_cluster.deploy.providers.slurm")

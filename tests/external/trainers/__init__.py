@@ -1,1 +1,1 @@
-"""Checks the loss curves against real trainers; see `make trainers`."""
+"""Checks the loss curves against real trainers; see `make test-trainers`."""

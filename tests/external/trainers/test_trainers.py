@@ -18,7 +18,7 @@ from executors.tracking.recorder import LossRecorder, find_curve_names, run_fold
 PROGRAMS = Path(__file__).with_name("programs.py")
 
 
-@pytest.mark.long("trainers")
+@pytest.mark.long("test-trainers")
 @pytest.mark.parametrize("program", ["summary_writer", "lightning_csv", "hugging_face", "hugging_face_tensorboard"])
 def test_curves_recorded_during_a_run_match_the_trainer(tmp_path: Path, program: str) -> None:
     job, reader = tmp_path / "job", LossFileReader(tmp_path)

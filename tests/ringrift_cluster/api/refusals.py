@@ -1,4 +1,4 @@
-"""Assertions on errors that do not depend on their wording. Whole messages are in `tests/docs/snapshots/test_api.py`."""
+"""Assertions on errors that do not depend on their wording. Whole messages are in `tests/docs/snapshots/`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`openapi-python-client` generates a working client from a node's OpenAPI document. Run `make openapi-client`."""
+"""`openapi-python-client` generates a working client from a node's OpenAPI document. Run `make test-openapi-client`."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ for entry in pkgutil.walk_packages(generated.api.__path__, "generated.api."):
 """
 
 
-@pytest.mark.long("openapi-client")
+@pytest.mark.long("test-openapi-client")
 def test_the_generated_client_has_every_operation_and_works(services: Services, tmp_path: Path) -> None:
     def run(*command: str | Path) -> str:
         environment = {**os.environ, "PATH": f"{TOOLS}{os.pathsep}{os.environ['PATH']}", "NO_PROXY": "*"}

@@ -7,7 +7,7 @@ import pytest
 from tests.ringrift_cluster.autoscaler.faulty_cloud import BUDGETS, Site
 
 
-@pytest.mark.parametrize("hours", [12, pytest.param(60, marks=pytest.mark.long("simulate"))])
+@pytest.mark.parametrize("hours", [12, pytest.param(60, marks=pytest.mark.long("test-slow"))])
 @pytest.mark.parametrize("seed", range(3))
 def test_cloud_errors_and_leader_failures_waste_no_money(seed, hours):
     with Site(seed, **BUDGETS[seed]) as site:

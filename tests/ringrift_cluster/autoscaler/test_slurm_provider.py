@@ -1,4 +1,4 @@
-"""The Slurm provider's configuration and guards, with stand-ins for Slurm's commands. See also `make slurm`."""
+"""The Slurm provider's configuration and guards, with stand-ins for Slurm's commands. See also `make test-slurm`."""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ class History(Fleet):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("simulate")) for seed in range(3, 6))]
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("test-slow")) for seed in range(3, 6))]
 )
 def test_nothing_needed_is_deleted_and_nothing_else_is_kept_forever(seed: int) -> None:
     history = History(seed)

@@ -83,7 +83,8 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return publish(tmp_path, "release", "1", needs, {PINS_FILE: f"torch=={TORCH_VERSION}\nnvidia-ml-py==1\n"})
 
 
-@pytest.mark.parametrize("every_build", [False, pytest.param(True, marks=pytest.mark.long("fleet"))])
+@pytest.mark.long("test-slow")
+@pytest.mark.parametrize("every_build", [False, True])
 def test_torch_follows_the_driver(
     release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, every_build: bool
 ) -> None:

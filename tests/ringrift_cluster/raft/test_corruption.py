@@ -402,7 +402,7 @@ def test_verify_reports_the_corruption_that_prevents_startup(name: str, samples:
     ("sample", "file", "step"),
     [("stopped", "journal.db", 97), ("killed", "journal.db-wal", 997), ("stopped", "journal.mark", 1)],
 )
-@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long("fuzz"))])
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long("test-fuzz"))])
 def test_any_flipped_bit_is_reported_or_harmless(
     sample: str, file: str, step: int, stride: int, samples: Samples, tmp_path: Path
 ) -> None:

@@ -363,7 +363,7 @@ class TestABadVoter:
         assert voter.raft.term == term
         assert voter.node.counters.refusals["term_too_far"] == 1
 
-    @pytest.mark.parametrize("frames", [4_000, pytest.param(20_000, marks=pytest.mark.long("fuzz"))])
+    @pytest.mark.parametrize("frames", [4_000, pytest.param(20_000, marks=pytest.mark.long("test-fuzz"))])
     def test_fast_sender_is_subject_to_backpressure(self, tmp_path, frames):
         """One thread reads the sockets between turns, so at most one read per socket is buffered."""
         payload = b"x" * 1000

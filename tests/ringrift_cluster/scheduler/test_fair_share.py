@@ -122,7 +122,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
 
 
-@pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate"))])
+@pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate-scheduling"))])
 def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -> None:
     """Training jobs and gating matches run first, and self-play still has time to produce the games that they need."""
     fleet = Fleet(peers=1)

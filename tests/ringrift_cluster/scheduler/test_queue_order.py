@@ -15,7 +15,7 @@ from tests.support.fleet import Fleet
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("simulate")) for seed in range(3, 8))]
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long("simulate-scheduling")) for seed in range(3, 8))]
 )
 def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_before(seed: int) -> None:
     rng = random.Random(seed)

@@ -1,4 +1,4 @@
-"""`make simulate-system`: run seeds of the whole-system simulation, and report those that violate an assertion."""
+"""`make simulate-cluster`: run seeds of the whole-system simulation, and report those that violate an assertion."""
 
 from __future__ import annotations
 

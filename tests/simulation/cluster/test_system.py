@@ -15,7 +15,7 @@ from tests.simulation.cluster.findings import Rule
 from tests.simulation.cluster.reverts import REVERTS, find_failing_seed, revert_fix
 from tests.simulation.cluster.run import simulate
 
-LONG = pytest.mark.long("simulate-system")
+LONG = pytest.mark.long("simulate-cluster")
 #: The faults, commands and alerts that a few seeds must include, or a feature has dropped out of the simulation.
 COVERAGE = {
     *("outage", "lost disk", "failover", "restore", "reclaim", "handover", "pod lost", "launch", "termination"),

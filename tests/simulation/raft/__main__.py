@@ -90,7 +90,10 @@ def tell(outcome: Outcome, options: Options, whole: bool) -> Outcome:
             print(f"    with {len(shown.plan(outcome.seed))} of {len(options.plan(outcome.seed))} faults:")
         for line in shortest.history[-TRACE_LINES:]:
             print(f"    {line}")
-        print(f"    again: python -m tests.simulation.raft --seed {outcome.seed}{shown.as_arguments()} --trace", flush=True)
+        print(
+            f"    again: python -m tests.simulation.raft --seed {outcome.seed}{shown.as_arguments()} --trace",
+            flush=True,
+        )
     return outcome
 
 

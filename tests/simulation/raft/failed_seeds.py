@@ -1,4 +1,4 @@
-"""Regression seeds and the bugs that they found. `make simulate` runs all of them."""
+"""Regression seeds and the bugs that they found. `make simulate-raft` runs all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A fixed set of seeds, most of them in `make simulate`; `python -m tests.simulation.raft --seeds N` runs any number."""
+"""A fixed set of seeds. Most of them run in `make simulate-raft`, where `SEEDS=N` adds any number of others."""
 
 from __future__ import annotations
 
@@ -13,13 +13,21 @@ import pytest
 from tests.simulation.raft.failed_seeds import FAILED_SEEDS
 from tests.simulation.raft.switches import BY_MESSAGES, SWITCHES
 
-LONG = pytest.mark.long("simulate")
+LONG = pytest.mark.long("simulate-raft")
 ROOT = Path(__file__).resolve().parents[3]
 
 
 def simulate(*arguments: str, shrink: bool = False) -> subprocess.CompletedProcess[str]:
     """Run the simulation with a limit on CPU time: a limit on wall time would fail on a busy machine."""
-    command = [sys.executable, "-m", "tests.simulation.raft", "--jobs", "1", *arguments, *([] if shrink else ["--whole"])]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.simulation.raft",
+        "--jobs",
+        "1",
+        *arguments,
+        *([] if shrink else ["--whole"]),
+    ]
     return subprocess.run(
         ["/bin/sh", "-c", 'ulimit -t 300; exec "$@"', "sh", *command],
         cwd=ROOT,
@@ -59,8 +67,9 @@ def test_same_seed_gives_the_same_run():
     assert one[2:] == other[2:] != []
 
 
-# A two-second run detects each of these disabled corrections. `make simulate-proof` covers all corrections.
-@pytest.mark.parametrize("correction", ["G7", pytest.param("G3", marks=LONG), pytest.param("G14-restart", marks=LONG)])
+# A two-second run detects each of these disabled corrections. `make simulate-pysyncobj-bugs` covers all.
+@LONG
+@pytest.mark.parametrize("correction", ["G7", "G3", "G14-restart"])
 def test_disabled_correction_is_detected(correction):
     ran = simulate("--proof", "--disable", correction, "--seeds", "3")
     assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -1,4 +1,4 @@
-"""`make fleet`: simulate a fleet of mixed GPUs for several hours of virtual time."""
+"""`make simulate-scheduling`: simulate a fleet of mixed GPUs for several hours of virtual time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.simulation.scheduling.simulation import DEFAULT, Simulation, read
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="make fleet", description=__doc__)
+    parser = argparse.ArgumentParser(prog="make simulate-scheduling", description=__doc__)
     parser.add_argument("--fleet", type=Path, default=DEFAULT, help="the machines, as in fleet.toml")
     parser.add_argument("--hours", type=float, default=12)
     parser.add_argument("--seed", type=int, default=1)

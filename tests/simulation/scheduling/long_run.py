@@ -1,4 +1,7 @@
-"""`make fleet ARGS="--days 60"`: months of unattended operation on 8 GPUs, with two configs and an export step."""
+"""Months of unattended operation on 8 GPUs, with two configs and an export step.
+
+Run `make simulate-scheduling ARGS="--days 60"`.
+"""
 
 from __future__ import annotations
 

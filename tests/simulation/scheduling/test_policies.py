@@ -7,10 +7,10 @@ import pytest
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu
 from tests.simulation.scheduling.simulation import STEP_S, Simulation, read
 
-LONG = pytest.mark.long("fleet")
+LONG = pytest.mark.long("simulate-scheduling")
 
 
-@pytest.fixture(params=[3 * STEP_S, pytest.param(STEP_S, marks=LONG)])
+@pytest.fixture(params=[3 * STEP_S, STEP_S])
 def step_s(request: pytest.FixtureRequest) -> int:
     """Return the seconds between two controller passes, which take most of the CPU time."""
     return request.param
@@ -45,10 +45,12 @@ def consumer_cards(step_s: int, **jobs: object) -> Simulation:
     return Simulation(description, step_s=step_s)
 
 
+@LONG
 def test_same_seed_reproduces_the_simulation() -> None:
     assert after(0.1).report() == after(0.1).report()
 
 
+@LONG
 def test_every_gpu_works_all_configs_get_games_and_trainings_have_the_strongest_gpus() -> None:
     fleet = after(2)
     assert fleet.busy() > 0.95, fleet.report()
@@ -71,6 +73,7 @@ def test_selfplay_backlog_scales_with_fleet_size() -> None:
     assert fleet.busy() > 0.9, fleet.report()
 
 
+@LONG
 def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_changed(step_s: int) -> None:
     fleet = consumer_cards(step_s)
     fleet.run(0.5)
@@ -97,6 +100,7 @@ def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
     assert worked[0] > 1.4 * worked[1]
 
 
+@LONG
 def test_a_config_whose_jobs_always_fail_takes_little_from_the_others(step_s: int) -> None:
     fleet = consumer_cards(step_s, fail=["hex8_2p"])
     fleet.run(1.5)
@@ -105,6 +109,7 @@ def test_a_config_whose_jobs_always_fail_takes_little_from_the_others(step_s: in
     assert max(config.longest_without_s for config in others) <= 3_600, fleet.report()
 
 
+@LONG
 def test_machines_without_a_gpu_are_filled_too(step_s: int) -> None:
     description = read()
     nodes = {"name": "cpu", "count": 4, "gpus": 0, "gpu": "", "vram_gib": 0, "ram_gib": 64, "cores": 8}
@@ -124,6 +129,7 @@ def test_a_description_with_a_setting_that_is_refused_says_which() -> None:
         Simulation(description)
 
 
+@LONG
 def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them(step_s: int) -> None:
     fleet = Simulation(read(), step_s=step_s)
     fleet.run(0.3)
@@ -139,6 +145,7 @@ def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them(st
     assert all(work[f"hex8_2p.{name}"] > 0 for name in ("slow", "wide", "deep")), fleet.report()
 
 
+@LONG
 @pytest.mark.parametrize(
     ("together", "expected"), [([1.0, 2.0, 3.0, 3.9, 3.9, 3.9], {4, 5}), ([1.0, 0.7, 0.5], {1})], ids=["gain", "loss"]
 )

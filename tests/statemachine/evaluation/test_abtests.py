@@ -39,7 +39,8 @@ def test_elo_and_score_convert_into_each_other():
 
 @pytest.mark.many_cases
 @pytest.mark.parametrize(
-    "elo", [pytest.param(0, marks=pytest.mark.long("fuzz")), pytest.param(100, marks=pytest.mark.long("fuzz")), 400]
+    "elo",
+    [pytest.param(0, marks=pytest.mark.long("test-fuzz")), pytest.param(100, marks=pytest.mark.long("test-fuzz")), 400],
 )
 def test_the_confidence_interval_has_its_stated_coverage(elo: int):
     rng = Random(elo)

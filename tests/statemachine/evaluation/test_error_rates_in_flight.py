@@ -1,7 +1,7 @@
 """The error rates of the one-sided SPRT when 200 jobs are in flight and results arrive in order of completion.
 
 Decisive games are shorter than draws, and the first player's wins are the shortest, so early results are biased.
-`make sprt` runs the simulation and prints its figures.
+`make simulate-sprt` runs the simulation and prints its figures.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from statemachine.evaluation.likelihood import NORMALIZED_ELO_SCALE
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt
 
-pytestmark = pytest.mark.long("sprt")
+pytestmark = pytest.mark.long("simulate-sprt")
 
 TESTS, SLOTS, PAIRS_PER_JOB, JOBS_PER_SLOT = 2_000, 200, 3, 24
 SCORES = np.linspace(0, 1, 5)

@@ -42,7 +42,7 @@ def verdict(rng: Random, elo: float, players: int, seats: str, draws: float) -> 
 
 
 @pytest.mark.many_cases
-@pytest.mark.parametrize("draws", [pytest.param(0.0, marks=pytest.mark.long("fuzz")), 0.3])
+@pytest.mark.parametrize("draws", [pytest.param(0.0, marks=pytest.mark.long("test-fuzz")), 0.3])
 @pytest.mark.parametrize(("players", "seats"), [(2, ONE), (3, ONE), (3, BOTH), (4, ONE), (4, BOTH)])
 def test_an_equal_candidate_seldom_passes_and_a_much_stronger_one_nearly_always(players, seats, draws):
     rng = Random(players)

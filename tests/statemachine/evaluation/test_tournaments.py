@@ -42,7 +42,7 @@ def matches(form: Format, players: int) -> tuple[int, int]:
 @pytest.mark.many_cases
 @pytest.mark.parametrize("form", TOURNAMENTS)
 @pytest.mark.parametrize(
-    "sizes", [SIZES[:30], pytest.param(SIZES[30:], marks=pytest.mark.long("fuzz"))], ids=["small", "large"]
+    "sizes", [SIZES[:30], pytest.param(SIZES[30:], marks=pytest.mark.long("test-fuzz"))], ids=["small", "large"]
 )
 def test_a_tournament_of_any_size_ends_after_the_right_number_of_matches(form: Format, sizes: range):
     for players in sizes if form is not Format.ROUND_ROBIN else sizes[::5]:

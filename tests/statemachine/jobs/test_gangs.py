@@ -339,7 +339,7 @@ def random_command(cluster: Cluster, rng: random.Random) -> Command:
 
 
 @pytest.mark.many_cases
-@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 300), marks=pytest.mark.long("fuzz"))])
+@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 300), marks=pytest.mark.long("test-fuzz"))])
 def test_any_order_of_commands_keeps_gangs_whole_with_one_result_per_item(seeds: range) -> None:
     outcomes: Counter[str] = Counter()
     for seed in seeds:

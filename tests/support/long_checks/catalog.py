@@ -12,6 +12,7 @@ from ringrift_cluster.fleet.node_service import SYSTEMD_RUNTIME_DIR
 from tests.system.nemesis import network
 
 ROOT = Path(__file__).resolve().parents[3]
+MAKEFILES = (ROOT / "Makefile", ROOT / "tests" / "long_checks.mk")
 #: Returns the reason why this machine cannot run a check, or an empty string.
 Requirement = Callable[[], str]
 
@@ -67,50 +68,51 @@ _MICROMAMBA = require_programs("micromamba")
 
 #: The checks in the order in which they run: first the core of the product, last the checks that take longest.
 CHECKS = (
-    Check("simulate"),
-    Check("simulate-system"),
-    Check("simulate-proof"),
-    Check("fleet"),
-    Check("sprt"),
-    Check("fuzz"),
-    Check("chaos"),
-    Check("voters"),
-    Check("nemesis", (network.missing,)),
-    Check("nat", (network.missing,)),
-    Check("upgrade", (require_programs("git"), require_git_history)),
-    Check("lifecycle", (require_no_systemd,)),
-    Check("gang"),
-    Check("learning"),
-    Check("coverage"),
-    Check("macos"),
-    Check("bench-tests"),
-    Check("dashboard", (require_programs("npm", "chromedriver", _BROWSER),)),
+    Check("simulate-raft"),
+    Check("simulate-cluster"),
+    Check("simulate-pysyncobj-bugs"),
+    Check("simulate-scheduling"),
+    Check("simulate-sprt"),
+    Check("test-slow"),
+    Check("test-fuzz"),
+    Check("test-chaos"),
+    Check("test-voters"),
+    Check("test-nemesis", (network.missing,)),
+    Check("test-nat", (network.missing,)),
+    Check("test-upgrade", (require_programs("git"), require_git_history)),
+    Check("test-fleet-lifecycle", (require_no_systemd,)),
+    Check("test-gangs"),
+    Check("test-learning"),
+    Check("test-coverage"),
+    Check("test-macos"),
+    Check("test-benchmarks"),
+    Check("test-dashboard", (require_programs("npm", "chromedriver", _BROWSER),)),
     Check("docs", (require_programs("npm"),)),
-    Check("openapi-client"),
-    Check("lowest"),
-    Check("pythons", (_MICROMAMBA,)),
-    Check("old-python", (require_programs(os.environ.get("PYTHON310") or "python3.10"),)),
-    Check("uci", (require_programs("/usr/games/stockfish"),)),
-    Check("manifests", (_MICROMAMBA,)),
-    Check("containers", (require_root, require_programs("buildah", "debootstrap", "bwrap", "ip", "unshare"))),
+    Check("test-openapi-client"),
+    Check("test-lowest-versions"),
+    Check("test-python-versions", (_MICROMAMBA,)),
+    Check("test-old-python", (require_programs(os.environ.get("PYTHON310") or "python3.10"),)),
+    Check("test-uci", (require_programs("/usr/games/stockfish"),)),
+    Check("test-manifests", (_MICROMAMBA,)),
+    Check("test-containers", (require_root, require_programs("buildah", "debootstrap", "bwrap", "ip", "unshare"))),
     Check(
-        "slurm",
+        "test-slurm",
         (
             require_root,
             require_programs("munged", "slurmctld", "slurmd", "sbatch", "sshd", "ssh", "cc", "ip", "unshare"),
         ),
     ),
-    Check("scripts", variables={"CHECKOUT": "RINGRIFT_CHECKOUT", "SCRIPTS_PYTHON": "SCRIPTS_PYTHON"}),
-    Check("katago", (_MICROMAMBA,), variables={"CHECKOUT": "KATAGO_CHECKOUT"}),
-    Check("openspiel"),
+    Check("test-ringrift", variables={"CHECKOUT": "RINGRIFT_CHECKOUT", "SCRIPTS_PYTHON": "SCRIPTS_PYTHON"}),
+    Check("test-katago", (_MICROMAMBA,), variables={"CHECKOUT": "KATAGO_CHECKOUT"}),
+    Check("test-openspiel"),
     # This check installs large libraries into .venv, which must not affect the other checks.
-    Check("trainers"),
+    Check("test-trainers"),
 )
 
 #: The make targets that are not long checks.
 OTHER_TARGETS = (
-    *("test", "checks", "lint", "state", "suite", "quick"),  # `make test` covers these.
-    *("snapshots", "reference", "constraints", "clean"),  # These change files.
+    *("test", "lint-and-statemachine", "lint", "test-statemachine", "test-suite", "quick"),  # `make test` covers these.
+    *("snapshots", "reference", "update-constraints", "clean"),  # These change files.
     "bench",  # A benchmark measures, and neither passes nor fails.
     *("help", "demo", "long-checks"),
 )

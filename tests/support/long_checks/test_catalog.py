@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.long_checks.catalog import CHECKS, OTHER_TARGETS, ROOT, require_programs, require_root
+from tests.support.long_checks.catalog import CHECKS, MAKEFILES, OTHER_TARGETS, ROOT, require_programs, require_root
 
 RULE = re.compile(r"^([a-z][a-z0-9_-]*):(?!=).*\n((?:\t.*\n)*)", re.MULTILINE)
-RECIPES = dict(RULE.findall((ROOT / "Makefile").read_text().replace("\\\n", " ")))
+RECIPES = dict(RULE.findall("".join(file.read_text() for file in MAKEFILES).replace("\\\n", " ")))
 MARKER = re.compile(r"\bmark\.long\(([^)]*)\)")
 
 

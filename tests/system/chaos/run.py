@@ -31,9 +31,9 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
+from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.ephemeral import EphemeralNodes
-from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 PROGRAM = Path(__file__).with_name("program.py")
 HABITS = ("plain", "plain", "plain", "deaf", "parent")

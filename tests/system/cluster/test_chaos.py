@@ -1,4 +1,4 @@
-"""A short version of `make chaos`: every item is counted exactly once despite random kills."""
+"""A short version of `make test-chaos`: every item is counted exactly once despite random kills."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from statemachine.types import Needs
 from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
-pytestmark = pytest.mark.long("chaos")
+pytestmark = pytest.mark.long("test-chaos")
 
 #: Counts steps in its checkpoint. It records the step at which it resumed, and the step that it saved on SIGTERM.
 COUNTER = """

@@ -188,7 +188,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     "names",
     [
         pytest.param(("gpu-1",), id="follower"),
-        pytest.param(("a", "b", "c", "gpu-1"), id="all", marks=pytest.mark.long("upgrade")),
+        pytest.param(("a", "b", "c", "gpu-1"), id="all", marks=pytest.mark.long("test-upgrade")),
     ],
 )
 def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Operator, names: tuple[str, ...]) -> None:

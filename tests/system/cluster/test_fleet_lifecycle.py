@@ -23,15 +23,15 @@ from ringrift_cluster.cli.commands.certs import read_key_pair
 from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.security.certs import hosts_not_permitted, issue
-from tests.system.cluster.test_fleet import Operator
 from tests.support.cluster import eventually, free_ports
 from tests.support.libraries import lend_libraries
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
+from tests.system.cluster.test_fleet import Operator
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.long("lifecycle"),
+    pytest.mark.long("test-fleet-lifecycle"),
     pytest.mark.skipif(
         node_service.SYSTEMD_RUNTIME_DIR.is_dir(), reason=f"{UNSUPPORTED}the nodes would get real systemd units"
     ),

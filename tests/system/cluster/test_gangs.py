@@ -1,4 +1,4 @@
-"""Gangs on two real nodes, which train with torchrun over Gloo on loopback. `make gang` runs these tests."""
+"""Gangs on two real nodes, which train with torchrun over Gloo on loopback. `make test-gangs` runs these tests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.executors.workloads import programs
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("gang")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-gangs")]
 
 STAND_INS = Path(__file__).parents[2] / "executors" / "stand_ins"
 GAME = "connect4_2p"

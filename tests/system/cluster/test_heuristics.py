@@ -29,7 +29,7 @@ def with_heuristic_selfplay() -> list[Any]:
 
 
 @pytest.mark.cluster
-@pytest.mark.long("learning")
+@pytest.mark.long("test-learning")
 def test_tuned_weights_pass_evaluation_and_are_used_in_selfplay(tmp_path: Path) -> None:
     cluster = TestCluster(tmp_path, voters=1, followers=2, cpu_slots=1)
     try:

@@ -1,4 +1,4 @@
-"""Ten thousand connections to the HTTP port of a real node, each idle after one request: `make fuzz`."""
+"""Ten thousand connections to the HTTP port of a real node, each idle after one request: `make test-fuzz`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.pki import Authority
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.long("fuzz"),
+    pytest.mark.long("test-fuzz"),
 ]
 CAP = ConnectionLimits().connections
 #: Memory limit per idle connection, including TLS state.

@@ -20,7 +20,7 @@ from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.pki import Authority
 from tests.support.preloaded import run_cli
 
-pytestmark = pytest.mark.long("chaos")
+pytestmark = pytest.mark.long("test-chaos")
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""A voter without jobs and the commands, with the Linux-only calls removed. `make macos` covers all commands."""
+"""A voter without jobs and the commands, with the Linux-only calls removed. `make test-macos` covers all commands."""
 
 from __future__ import annotations
 

@@ -20,12 +20,12 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
+from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
+from tests.support.preloaded import run_cli
 from tests.system.nemesis.cluster import NemesisCluster
 from tests.system.nemesis.credentials import Credentials
 from tests.system.nemesis.links import SHUT, towards
 from tests.system.nemesis.network import CLIENTS, Network, missing, sweep
-from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
-from tests.support.preloaded import run_cli
 
 #: Prints lines periodically, then writes a file.
 TALKER = """
@@ -183,7 +183,7 @@ def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(t
         cluster.stop()
 
 
-@pytest.mark.long("nat")
+@pytest.mark.long("test-nat")
 def test_follower_behind_nat_is_reached_through_its_tunnel(tmp_path: Path) -> None:
     if why := missing():
         pytest.skip(f"unsupported here: {why}")

@@ -13,7 +13,7 @@ from tests.support.cluster import TestCluster, eventually
 
 
 @pytest.mark.cluster
-@pytest.mark.long("openspiel")
+@pytest.mark.long("test-openspiel")
 def test_a_created_game_is_promoted_rated_replayed_and_played(tmp_path: Path) -> None:
     cluster = TestCluster(tmp_path, voters=1, followers=1, cpu_slots=1)
     try:

@@ -12,8 +12,8 @@ from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import PromoteModel
 from statemachine.types import Evidence
-from tests.system.cluster.test_recovery import cli
 from tests.support.cluster import PATIENCE, TestCluster, eventually
+from tests.system.cluster.test_recovery import cli
 
 pytestmark = pytest.mark.cluster
 CONFIG = "square8_2p"

@@ -1,7 +1,8 @@
 """Sends valid and invalid requests, generated from the OpenAPI document, to a running voter and a follower.
 
-`make test` sends one valid request to each operation and an invalid one to a sample of them. `make fuzz` sends many of
-both kinds (`RINGRIFT_FUZZ_EXAMPLES`). schemathesis is imported lazily, because every worker collects this module.
+`make test` sends one valid request to each operation and an invalid one to a sample of them. `make test-fuzz` sends
+many of both kinds (`RINGRIFT_FUZZ_EXAMPLES`). schemathesis is imported lazily, because every worker collects this
+module.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.cluster
 EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 TOKEN = "the token of this test"
 WITH_TOKEN = {"authorization": f"Bearer {TOKEN}"}
-LONG = pytest.mark.long("fuzz")
+LONG = pytest.mark.long("test-fuzz")
 #: Error codes that are allowed in 502, 503 and 504 responses.
 UNAVAILABLE = {
     "no_leader", "stale", "read_only", "halted", "not_ready", "outcome_unknown", "unreachable", "no_channel",

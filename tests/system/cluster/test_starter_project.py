@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.cluster.test_recovery import cli
 from tests.support.cluster import TestCluster, eventually
+from tests.system.cluster.test_recovery import cli
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long("learning")]
+pytestmark = [pytest.mark.cluster, pytest.mark.long("test-learning")]
 
 
 def test_the_starter_project_promotes_a_stronger_model(tmp_path: Path) -> None:

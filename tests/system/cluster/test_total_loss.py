@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.projects import manifest
-from tests.system.cluster.test_recovery import cli, status_of
 from tests.ringrift_cluster.projects.test_checkout_files import write
 from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.system.cluster.test_recovery import cli, status_of
 
 pytestmark = pytest.mark.cluster
 

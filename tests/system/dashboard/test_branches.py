@@ -14,10 +14,10 @@ from selenium import webdriver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.schema.branches import BranchStatus
-from tests.system.dashboard.page import Page
 from tests.support.feeding import Voter, services_of
 from tests.support.fleet import Fleet
 from tests.support.served import served
+from tests.system.dashboard.page import Page
 
 GAME = "connect4_2p"
 SLOW = f"{GAME}.slow"

@@ -18,10 +18,10 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.system.dashboard.conftest import REBOUND
-from tests.system.dashboard.page import Page
 from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.served import served
+from tests.system.dashboard.conftest import REBOUND
+from tests.system.dashboard.page import Page
 
 pytestmark = pytest.mark.cluster
 
@@ -100,7 +100,7 @@ def is_unchanged(node: NodeProcess) -> bool:
     )
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("fuzz"))])
+@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-fuzz"))])
 def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page: Page, node: NodeProcess) -> None:
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse("<title>free games</title>"))])
     with served(site) as url:
@@ -110,7 +110,7 @@ def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page:
     assert is_unchanged(node)
 
 
-@pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("fuzz"))])
+@pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("test-fuzz"))])
 def test_dashboard_works_when_opened_from_a_link_on_another_site(host: str, page: Page, node: NodeProcess) -> None:
     address = node.url.replace("127.0.0.1", host)
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse(f"{NO_ICON}<a href='{address}'>the cluster</a>"))])

@@ -14,10 +14,10 @@ from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
-from tests.system.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
+from tests.system.dashboard.page import DIALOG, Page
 
 PREFIX = "/ringrift"
 LONG = "vast-a100-sxm4-80gb-eu-central-1-spot-instance-0123456789abcdef.gpu.example.org"

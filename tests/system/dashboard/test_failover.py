@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.dashboard.page import DIALOG, Page
 from tests.support.cluster import TestCluster
+from tests.system.dashboard.page import DIALOG, Page
 
 
 @pytest.mark.cluster

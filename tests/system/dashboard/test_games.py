@@ -11,10 +11,10 @@ from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
-from tests.system.dashboard.page import Page, numbers
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
+from tests.system.dashboard.page import Page, numbers
 
 SQUARES = (
     Position(board=("..", "1."), player=2, move=((0, 1),), text="b2", policy=((0, 1, 0.9),), value=(0.25, 0.75)),

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from ringrift_cluster.api.app import create_app
-from tests.system.dashboard.page import Page
 from tests.support.feeding import Voter, services_of
 from tests.support.grown import Size, grown
 from tests.support.served import served
+from tests.system.dashboard.page import Page
 
 
 def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(page: Page, tmp_path: Path) -> None:

@@ -11,11 +11,11 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
-from tests.system.dashboard.page import Page
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
 from tests.support.trainings import add_losses, begin_training
+from tests.system.dashboard.page import Page
 
 
 def report_losses(services: Services, generation: int, steps: range) -> None:

@@ -15,12 +15,12 @@ from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input, Output
-from tests.system.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
 from tests.support.state_machine import pairs
+from tests.system.dashboard.page import DIALOG, Page
 
 pytestmark = pytest.mark.usefixtures("newest")
 

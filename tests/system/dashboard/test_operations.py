@@ -1,6 +1,7 @@
 """Tests of the views for debugging and operating a cluster, and of the accessibility of every view.
 
-`make dashboard` runs them. If RINGRIFT_TEST_SCREENSHOTS names a directory, a screenshot of each view is saved there.
+`make test-dashboard` runs them. If RINGRIFT_TEST_SCREENSHOTS names a directory, a screenshot of each view is saved
+there.
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input
-from tests.system.dashboard.page import DIALOG, Page, numbers
-from tests.system.dashboard.test_everywhere import TOO_WIDE
 from tests.support.feeding import Voter, services_of
 from tests.support.fleet import Fleet
 from tests.support.served import served
+from tests.system.dashboard.page import DIALOG, Page, numbers
+from tests.system.dashboard.test_everywhere import TOO_WIDE
 
-pytestmark = pytest.mark.long("dashboard")
+pytestmark = pytest.mark.long("test-dashboard")
 
 GAME = "connect4_2p"
 NODE = "node-0"
 STEPS = 200
-#: The script of axe-core, which `make dashboard` downloads.
+#: The script of axe-core, which `make test-dashboard` downloads.
 AXE = Path(os.environ.get("RINGRIFT_TEST_AXE", ".venv/axe/package/axe.min.js"))
 FIND_VIOLATIONS = """
 const [done] = arguments

@@ -21,12 +21,12 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
-from tests.system.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CONFIG, train
 from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
 from tests.support.state_machine import pairs
+from tests.system.dashboard.page import DIALOG, Page
 
 MARKUP = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
 

@@ -13,10 +13,10 @@ from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.settings.templates import Template
-from tests.system.dashboard.page import Page
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
 from tests.support.cluster import eventually
 from tests.support.served import served
+from tests.system.dashboard.page import Page
 
 #: A two-player game. A move places a piece or moves one to a free cell, and the player who fills the last cell wins.
 PROGRAM = """

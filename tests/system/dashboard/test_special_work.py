@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.client.operations.outputs import format_suffix
 from statemachine.commands.cluster import RaiseFeatureLevel
-from tests.system.dashboard.page import DIALOG, Page
 from tests.support.feeding import Voter, services_of
 from tests.support.gangs import gang_item, gang_node, placed, start_gang
 from tests.support.served import served
 from tests.support.state_machine import CONFIG, game_config, given, setting
+from tests.system.dashboard.page import DIALOG, Page
 
-pytestmark = pytest.mark.long("dashboard")
+pytestmark = pytest.mark.long("test-dashboard")
 
 
 @pytest.fixture

@@ -59,7 +59,7 @@ def tell(result: Result) -> None:
     for violation in result.violations[:5]:
         print(f"    {violation[:1000]}")
     if result.violations:
-        again = f"make nemesis SCENARIO={result.scenario} SEED={result.seed}"
+        again = f"make test-nemesis SCENARIO={result.scenario} SEED={result.seed}"
         print(f"    kept in {result.kept}; again: {again}", flush=True)
 
 

@@ -15,9 +15,9 @@ from pathlib import Path
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
+from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.system.nemesis.credentials import Credentials
 from tests.system.nemesis.network import Network, mounted, unmount
-from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 HTTP_PORT, RAFT_PORT = 8770, 8771
 #: Lease duration: the minimum that the settings allow, so that abandoned items are requeued during a scenario.

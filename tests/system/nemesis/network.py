@@ -161,7 +161,14 @@ class Network:
             ]
             subprocess.run(["ip", "-n", own, "-batch", "-"], input="\n".join(lines).encode(), check=True)
         ports = [f"{name}=p-{name}={self._mac(name)}" for name in self._numbers]
-        command = [*self.launcher("switch"), sys.executable, "-m", "tests.system.nemesis.switch", str(self._seed), *ports]
+        command = [
+            *self.launcher("switch"),
+            sys.executable,
+            "-m",
+            "tests.system.nemesis.switch",
+            str(self._seed),
+            *ports,
+        ]
         self._switch = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, start_new_session=True
         )

@@ -15,6 +15,7 @@ from typing import Any
 
 import httpx
 
+from tests.support.cluster import eventually
 from tests.system.nemesis import checks
 from tests.system.nemesis.clients import Clients, final_reads
 from tests.system.nemesis.cluster import LEASE_S, NemesisCluster
@@ -23,7 +24,6 @@ from tests.system.nemesis.faults import Fault, FaultContext
 from tests.system.nemesis.network import Network
 from tests.system.nemesis.report import Result, summed_up
 from tests.system.nemesis.scenarios import Scenario
-from tests.support.cluster import eventually
 
 #: Fault-free period before the first fault and after the last fault.
 QUIET_S = 3.0

@@ -8,8 +8,8 @@ import time
 
 import httpx
 
-from tests.system.nemesis.faults import FaultContext
 from tests.support.cluster import NodeProcess
+from tests.system.nemesis.faults import FaultContext
 
 #: Timeout for a membership change, including retries.
 ORDER_S = 60.0

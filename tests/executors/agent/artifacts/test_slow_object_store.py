@@ -25,6 +25,8 @@ pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not ins
 DATA = os.urandom(1_500_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
 KEY = f"{DIGEST[:2]}/{DIGEST}"
+#: These tests make real pauses against real timeouts.
+TIMING = pytest.mark.long("test-slow")
 
 
 @pytest.fixture
@@ -45,6 +47,7 @@ def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
         return store(bucket, folder)
 
 
+@TIMING
 def test_download_has_no_time_limit_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s in total, more than twice the inactivity timeout.
@@ -65,6 +68,7 @@ def test_download_resumes_after_any_number_of_interruptions(
     assert sum(one.startswith("GET bytes") for one in bucket.asked) == 4
 
 
+@TIMING
 def test_stalled_download_times_out_and_the_next_one_resumes(bucket: SlowBucket, tmp_path: Path) -> None:
     target = tmp_path / "target"
     bucket.objects[KEY] = DATA
@@ -87,6 +91,7 @@ def test_local_data_is_reused_unless_it_is_too_long(here: bytes, bucket: SlowBuc
     assert (tmp_path / "target").read_bytes() == DATA
 
 
+@TIMING
 def test_slow_upload_completes_and_interrupted_parts_are_resent(
     bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,6 +110,7 @@ def test_deletion_works_without_batch_delete_support(bucket: SlowBucket, tmp_pat
     assert KEY not in bucket.objects
 
 
+@TIMING
 async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     blobs = BlobStore(tmp_path / "files")

@@ -202,31 +202,31 @@ def test_selfplay_is_played_by_the_model_and_not_by_the_heuristic(tmp_path: Path
     ("template", "engine", "line"),
     [
         ("soak-selfplay", "random", "random-only: "),
-        pytest.param("soak-selfplay", "heuristic", "heuristic-only: ", marks=pytest.mark.long("learning")),
-        pytest.param("soak-selfplay", "maxn", "maxn-only: ", marks=pytest.mark.long("learning")),
-        pytest.param("soak-selfplay", "brs", "brs-only: ", marks=pytest.mark.long("learning")),
+        pytest.param("soak-selfplay", "heuristic", "heuristic-only: ", marks=pytest.mark.long("test-learning")),
+        pytest.param("soak-selfplay", "maxn", "maxn-only: ", marks=pytest.mark.long("test-learning")),
+        pytest.param("soak-selfplay", "brs", "brs-only: ", marks=pytest.mark.long("test-learning")),
         ("engine-selfplay", "mcts", "mcts: MCTSAI MCTSAI"),
         pytest.param(
             "engine-selfplay",
             "gumbel-mcts",
             "gumbel-mcts: GumbelMCTSAI GumbelMCTSAI",
-            marks=pytest.mark.long("learning"),
+            marks=pytest.mark.long("test-learning"),
         ),
         pytest.param(
             "engine-selfplay",
             "policy-only",
             "policy-only: PolicyOnlyAI PolicyOnlyAI",
-            marks=pytest.mark.long("learning"),
+            marks=pytest.mark.long("test-learning"),
         ),
         pytest.param(
-            "engine-selfplay", "nn-descent", "nn-descent: DescentAI DescentAI", marks=pytest.mark.long("learning")
+            "engine-selfplay", "nn-descent", "nn-descent: DescentAI DescentAI", marks=pytest.mark.long("test-learning")
         ),
         pytest.param(
-            "engine-selfplay", "nn-minimax", "nn-minimax: MinimaxAI MinimaxAI", marks=pytest.mark.long("learning")
+            "engine-selfplay", "nn-minimax", "nn-minimax: MinimaxAI MinimaxAI", marks=pytest.mark.long("test-learning")
         ),
         ("engine-selfplay", "nnue-guided", "nnue-guided: MinimaxAI MinimaxAI"),
         ("engine-selfplay", "mixed", "mixed: "),
-        pytest.param("engine-selfplay", "diverse", "diverse: ", marks=pytest.mark.long("learning")),
+        pytest.param("engine-selfplay", "diverse", "diverse: ", marks=pytest.mark.long("test-learning")),
     ],
 )
 def test_each_engine_is_played_by_its_own_player(tmp_path: Path, template: str, engine: str, line: str) -> None:

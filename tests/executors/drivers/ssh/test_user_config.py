@@ -89,7 +89,7 @@ VARIANTS = {"apostrophe", "proxy with tilde", "proxy with equals sign", "Match f
 
 @pytest.mark.parametrize(
     "name",
-    [pytest.param(name, marks=pytest.mark.long("fleet")) if name in VARIANTS else name for name in CONFIGURATIONS],
+    [pytest.param(name, marks=pytest.mark.long("test-slow")) if name in VARIANTS else name for name in CONFIGURATIONS],
 )
 async def test_configurations_that_work_with_openssh_connect(server: Sshd, tmp_path: Path, name: str) -> None:
     target = configure(server, tmp_path, CONFIGURATIONS[name])

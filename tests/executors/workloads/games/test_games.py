@@ -39,7 +39,7 @@ def random_playout(game: DropK, seed: int, count: int) -> tuple[list[Array], Dro
     return moves, state
 
 
-@pytest.mark.parametrize("plies", [8, pytest.param(9, marks=pytest.mark.long("fuzz"))])
+@pytest.mark.parametrize("plies", [8, pytest.param(9, marks=pytest.mark.long("test-fuzz"))])
 def test_connect_four_has_the_published_number_of_positions_after_each_ply(plies: int) -> None:
     game = games.load("connect4_2p")
     state = game.start(1)

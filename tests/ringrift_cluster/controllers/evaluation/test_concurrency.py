@@ -1,6 +1,6 @@
 """Tests, gating matches and tournaments on a large cluster, with the real controllers and scheduler in virtual time.
 
-`make sprt` runs the long simulations and prints their figures.
+`make simulate-sprt` runs the long simulations and prints their figures.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ def test_a_cancelled_evaluation_and_its_successor_count_as_one_failure() -> None
         assert arena.cluster.state.gauntlets["t"].status == ("running" if failures <= 3 else "abandoned")
 
 
-@pytest.mark.long("sprt")
+@pytest.mark.long("simulate-sprt")
 @pytest.mark.parametrize("start", [LONG_TEST, LONG_GATE], ids=["A/B test", "gating match"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_long_test_keeps_the_cluster_busy_and_wastes_few_games(start, seed: int) -> None:
@@ -195,7 +195,7 @@ def test_a_long_test_keeps_the_cluster_busy_and_wastes_few_games(start, seed: in
     assert arena.started_games - needed_games <= 0.15 * max(needed_games, 10_000)
 
 
-@pytest.mark.long("sprt")
+@pytest.mark.long("simulate-sprt")
 def test_two_long_tests_and_self_play_share_the_cluster() -> None:
     arena = arena_with(LONG_TEST, replace(LONG_TEST, plan="u"), *(item(f"selfplay-{n}") for n in range(900)))
     usage: Counter[str] = Counter()

@@ -50,7 +50,7 @@ def population(seed: int, members: int = 4, machine_ms: int = MACHINE_MS, text: 
     return fleet
 
 
-@pytest.mark.long("learning")
+@pytest.mark.long("test-learning")
 def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average() -> None:
     fleet = ended(population(1))
     strongest = round_history(fleet.population).strongest

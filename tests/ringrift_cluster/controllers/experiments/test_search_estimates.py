@@ -64,7 +64,7 @@ def test_a_search_completes_even_if_its_confirmations_fail() -> None:
     assert (search.status, search.estimate) == ("completed", None)
 
 
-@pytest.mark.long("sprt")
+@pytest.mark.long("simulate-sprt")
 def test_the_estimate_is_unbiased_and_its_interval_has_the_stated_coverage() -> None:
     outcomes = [(search, true_score(search.best.params["Skill Level"])) for search in map(run_search, range(500))]
     bias = fmean(search.estimate.fitness - truth for search, truth in outcomes)

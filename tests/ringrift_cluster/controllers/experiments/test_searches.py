@@ -138,8 +138,8 @@ class Troubled(Searching):
     ("function", "target"),
     [
         (sphere, 1e-3),
-        pytest.param(rosenbrock, 1e-2, marks=pytest.mark.long("simulate")),
-        pytest.param(noisy, 1e-3, marks=pytest.mark.long("simulate")),
+        pytest.param(rosenbrock, 1e-2, marks=pytest.mark.long("simulate-sprt")),
+        pytest.param(noisy, 1e-3, marks=pytest.mark.long("simulate-sprt")),
     ],
 )
 def test_a_search_matches_the_plain_optimizer_despite_failovers(function, target):

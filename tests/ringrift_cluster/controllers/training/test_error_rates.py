@@ -107,8 +107,8 @@ def verdicts(config: GameConfig, test: Gauntlet, elo: float, runs: int = 2_000) 
 
 
 def long(name: str) -> object:
-    """Leave a gate to `make simulate`: the narrower bounds of the fleet profile need many more games."""
-    return pytest.param(name, marks=pytest.mark.long("simulate"))
+    """Leave a gate to `make simulate-sprt`: the narrower bounds of the fleet profile need many more games."""
+    return pytest.param(name, marks=pytest.mark.long("simulate-sprt"))
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,7 @@ class Mess:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long("simulate")) for seed in range(2, 24))]
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long("test-slow")) for seed in range(2, 24))]
 )
 def test_the_pipeline_recovers_automatically_from_random_faults(seed: int) -> None:
     mess = Mess(seed)

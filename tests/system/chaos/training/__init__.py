@@ -1,1 +1,1 @@
-"""The second scenario of `make chaos`: a project with training state, through faults and a restore."""
+"""The second scenario of `make test-chaos`: a project with training state, through faults and a restore."""

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ringrift_cluster.client import Client
+from tests.support.cluster import TestCluster, eventually
+from tests.support.preloaded import run_cli
 from tests.system.chaos.training import project
 from tests.system.chaos.training.fast_node import FastNode
 from tests.system.chaos.training.oracle import DiskOracle, Start, find_setbacks
-from tests.support.cluster import TestCluster, eventually
-from tests.support.preloaded import run_cli
 
 T = TypeVar("T")
 CONFIG = "counter_2p"

@@ -1,0 +1,168 @@
+# The targets that are too slow for make test. The Makefile includes this file, and make long-checks runs its checks.
+
+SEEDS ?= 40
+FIRST_SEED ?= 0
+JOBS ?= 2
+SCENARIO ?=
+SECONDS ?= 15
+SEED ?= 1
+FROM ?= 8a3e49f
+EXAMPLES ?= 100
+AXE := 4.14.1
+# Tests that need neither torch nor a cluster of processes.
+IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
+	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
+# Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
+LONG_TESTS = $(if $(ARGS),,$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --long $@)
+
+##@ Simulations in virtual time
+
+simulate-raft: $(STAMP) ## simulate consensus and replication under injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
+	$(BIN)/python -m tests.simulation.raft --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(LONG_TESTS)
+
+simulate-pysyncobj-bugs: $(STAMP) ## disable each pysyncobj workaround in turn and print the first seed that fails
+	$(BIN)/python -m tests.simulation.raft --proof --seeds $(SEEDS) --first-seed 1
+
+simulate-cluster: $(STAMP) ## simulate all features together under faults (SEEDS=100 FIRST_SEED=0 JOBS=2 ARGS="--hours 12")
+	$(BIN)/python -m tests.simulation.cluster --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(LONG_TESTS)
+
+simulate-scheduling: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
+	@$(BIN)/python -m tests.simulation.scheduling $(ARGS)
+	$(LONG_TESTS)
+
+simulate-sprt: $(STAMP) ## simulate the error rates and cluster use of sequential tests, and search estimates; takes 4 minutes
+	$(BIN)/python -m pytest -q -s --long simulate-sprt tests/statemachine/evaluation tests/ringrift_cluster/controllers
+
+##@ Real processes under faults
+
+test-chaos: $(STAMP) ## run 500 jobs while killing nodes, disks, shims and jobs, then train with state through faults (SEED=1 ARGS="--jobs 500")
+	$(BIN)/python -m tests.system.chaos --seed $(SEED) $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.system.chaos.training --seed $(SEED))
+	$(LONG_TESTS)
+
+test-nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
+	$(BIN)/python -m tests.system.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
+
+test-nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
+	$(BIN)/python -m pytest -q tests/system/cluster/test_nat.py
+	$(LONG_TESTS)
+
+test-voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
+	$(BIN)/python -m pytest -q --long test-voters tests/system/cluster
+
+test-gangs: $(STAMP) ## train with torchrun on two local nodes while killing and freezing a member and killing the leader
+	$(BIN)/python -m pytest -q --long test-gangs tests/system/cluster/test_gangs.py tests/executors/workloads/test_distributed.py
+
+test-fleet-lifecycle: $(STAMP) ## start, restore, renew, replace and uninstall the nodes of a cluster over SSH
+	$(BIN)/python -m pytest -q -s --long test-fleet-lifecycle tests/system/cluster/test_fleet_lifecycle.py
+
+test-upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
+	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
+	$(BIN)/python -m tests.compat.upgrade $(FROM)
+	$(LONG_TESTS)
+
+##@ Longer versions of the test suite
+
+test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, transfer timeouts and more seeds
+	$(LONG_TESTS)
+
+test-fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)
+	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/system/cluster/test_schema.py \
+		tests/ringrift_cluster/raft/test_hostile_peers.py \
+		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
+	$(LONG_TESTS)
+
+test-learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates
+	$(LONG_TESTS)
+
+test-dashboard: $(STAMP) $(VENV)/axe/package/axe.min.js ## test the dashboard's views in Chromium and check them with axe-core; needs npm
+	$(LONG_TESTS)
+
+$(VENV)/axe/package/axe.min.js:
+	mkdir -p $(VENV)/axe
+	cd $(VENV)/axe && tar -xzf "$$(npm pack --silent axe-core@$(AXE))" package/axe.min.js
+
+test-coverage: $(STAMP) ## measure the branch coverage of the agent and Raft tests
+	$(BIN)/coverage run --source=executors/agent,ringrift_cluster/raft -m pytest -q tests/executors tests/ringrift_cluster/raft \
+		--ignore=tests/executors/workloads
+	$(BIN)/coverage report --fail-under=90
+
+test-benchmarks: $(STAMP) ## test that the benchmark programs run, without measuring anything
+	$(LONG_TESTS)
+
+##@ Outside software
+
+test-ringrift: $(STAMP) ## run the shipped templates against a RingRift checkout (CHECKOUT=DIRECTORY SCRIPTS_PYTHON=INTERPRETER)
+	$(BIN)/python -m tests.external.ringrift $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
+
+# KataGo's shuffler needs an older NumPy, so its scripts get an environment that shares all other packages with ours.
+.cache/katago/ready: | $(STAMP)
+	micromamba create --yes --quiet --prefix $(abspath $(@D))/engine --override-channels --channel conda-forge 'katago=1.16.4=cpu*'
+	$(BIN)/python -m venv --clear $(@D)/venv
+	$(@D)/venv/bin/python -m pip install --quiet 'numpy<2.3'
+	$(BIN)/python -c 'import pathlib, torch; print(pathlib.Path(torch.__file__).parents[1])' \
+		> "$$($(@D)/venv/bin/python -c 'import site; print(site.getsitepackages()[0])')/shared.pth"
+	@touch $@
+
+test-katago: .cache/katago/ready ## train KataGo on 7x7 until a promotion; needs micromamba (CHECKOUT=DIRECTORY of KataGo v1.16.4)
+	PATH="$(abspath $(<D))/engine/bin:$$PATH" $(BIN)/python -m tests.external.katago $(CHECKOUT) $(<D)/venv/bin/python
+
+test-openspiel: $(STAMP) ## try twelve OpenSpiel games, then learn five; takes up to an hour (ARGS="othello --minutes 5" learns one)
+	$(LONG_TESTS)
+	$(BIN)/python -m tests.bench.openspiel $(ARGS)
+
+test-uci: $(STAMP) ## test the example for UCI engines; needs Debian's stockfish, and downloads python-chess
+	$(BIN)/python -m pytest -q --long test-uci tests/external/test_uci_example.py
+
+test-trainers: $(STAMP) ## compare the recorded losses with those of TensorBoard, Lightning and the Hugging Face Trainer
+	$(PIP) -c constraints.txt 'accelerate>=1.16,<2' 'lightning>=2.6,<3' 'transformers>=5.27,<6'
+	$(BIN)/python -m pytest -q --long test-trainers tests/external/trainers
+
+test-slurm: $(STAMP) ## run pilots on real Slurm daemons in namespaces; needs root, slurm-wlm and munge; takes 5 minutes
+	tests/external/slurm/isolate.sh $(BIN)/python -m pytest -q --long test-slurm tests/external/slurm $(ARGS)
+
+test-containers: $(STAMP) ## build the image and run the Compose services and Kubernetes pods from it; needs root, buildah, debootstrap and bubblewrap
+	tests/external/containers/build_image.sh .venv-containers
+	tests/external/containers/isolate.sh .venv-containers $(BIN)/python -m pytest -q --long test-containers tests/external/containers $(ARGS)
+
+test-manifests: $(STAMP) .venv-manifests/bin/kubectl ## validate the manifests with kube-apiserver and Docker Compose; downloads with micromamba
+	PATH="$(CURDIR)/.venv-manifests/bin:$$PATH" $(BIN)/python -m pytest -q --long test-manifests tests/external/containers
+
+.venv-manifests/bin/kubectl:
+	micromamba create --quiet --yes --prefix $(CURDIR)/.venv-manifests --channel conda-forge \
+		docker-compose etcd kubernetes-client kubernetes-server
+
+test-openapi-client: $(STAMP) .venv-openapi/bin/openapi-python-client ## generate a client with openapi-python-client and use it against a node
+	$(LONG_TESTS)
+
+.venv-openapi/bin/openapi-python-client:
+	$(PYTHON) -m venv .venv-openapi
+	.venv-openapi/bin/python -m pip install --quiet --disable-pip-version-check 'openapi-python-client>=0.29,<1'
+
+##@ Platforms and dependency versions
+
+test-python-versions: $(STAMP) ## run a node and jobs on the oldest and newest supported Python; downloads with micromamba
+	$(BIN)/python -m tests.external.interpreters $(ARGS)
+
+test-old-python: $(STAMP) ## test fleet install on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
+	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long test-old-python tests/external/test_old_python.py
+
+test-macos: $(STAMP) ## run the CLI tests without Linux-only system calls
+	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects
+
+test-lowest-versions: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest
+	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest
+	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]' 'open-spiel>=2,<3'
+	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
+
+update-constraints: ## update constraints.txt to the newest allowed versions; run make test afterwards
+	rm -rf .venv-newest
+	$(PYTHON) -m venv .venv-newest
+	grep '^torch==' constraints.txt > .venv-newest/torch.txt
+	.venv-newest/bin/python -m pip install --quiet -c .venv-newest/torch.txt -e '.[bench,demo,dev,openspiel]'
+	.venv-newest/bin/python -m pip freeze --exclude-editable | sed -E 's/\+[a-z0-9.]+$$//' > .venv-newest/versions.txt
+	{ sed -n '/^#/p' constraints.txt; cat .venv-newest/versions.txt; } > .venv-newest/constraints.txt
+	mv .venv-newest/constraints.txt constraints.txt
+	rm -rf .venv-newest
