@@ -90,6 +90,7 @@ from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.evaluation import gauntlets, matches, plans
 from statemachine.experiments import branches, populations, searches
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.jobs import results as job_results
 from statemachine.models import registry as model_registry
@@ -225,9 +226,7 @@ MAX_DUE = 1_000
 
 #: The jump in fencing tokens after a recovery. It exceeds the number that a cluster can issue after a backup.
 FENCE_LEAP = 1 << 32
-#: The feature level from which a recovery records the previous cluster ID, which identifies the machines it rented.
-EARLIER_IDS_LEVEL = 5
-#: Maximum number of recorded IDs. The cluster row is part of the digest of every entry, so it must stay small.
+#: Maximum number of recorded earlier cluster IDs. The cluster row is hashed with every entry, so it must stay small.
 MAX_EARLIER_IDS = 16
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -291,7 +290,7 @@ class StateMachine:
         txn = self._txn
         txn.begin(self.index, self.state.cluster)
         txn.fence += FENCE_LEAP
-        if previous_id and txn.cluster.feature_level >= EARLIER_IDS_LEVEL:
+        if previous_id and txn.cluster.supports(EARLIER_CLUSTER_IDS):
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
         orphans.await_orphan_reports(txn)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import EVENT_DETAILS, STRICT_DEPENDENCIES
 from statemachine.indexes import Indexes, deadlines
 from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
@@ -263,7 +264,7 @@ class State:
         return (
             row.status is WorkStatus.COMPLETED
             and row.work in self.index.dependents
-            and self.cluster.feature_level >= DEPENDENTS_LEVEL
+            and self.cluster.supports(STRICT_DEPENDENCIES)
         )
 
     def _rebuild_deadline_queue(self) -> None:
@@ -445,14 +446,12 @@ class Txn:
         return self.fence
 
     def told(self, **detail: str) -> dict[str, str]:
-        """Return the given event details at `EVENT_DETAILS_LEVEL` or above, and no details below that level."""
-        return detail if self.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
+        """Return the given event details if the cluster supports `EVENT_DETAILS`, and otherwise no details."""
+        return detail if self.cluster.supports(EVENT_DETAILS) else {}
 
     def subject(self, row: AddWork | Job) -> dict[str, str]:
         """Return the event details by which the events of an item and its jobs are filtered: work type and config."""
-        return (
-            {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
-        )
+        return {"type": row.work_type, "config": row.config} if self.cluster.supports(EVENT_DETAILS) else {}
 
     def emit(self, kind: str, key: str, **detail: str) -> None:
         """Append an event to the ring buffer, omitting empty details. `kind` is the event's name in the past tense."""

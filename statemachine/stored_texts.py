@@ -8,10 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from statemachine.feature_levels import REWORDED_TEXTS
 from statemachine.state import Txn
-
-#: The feature level from which the current wording is stored.
-LEVEL = 4
 
 
 class VersionedMessage(NamedTuple):
@@ -23,7 +21,7 @@ class VersionedMessage(NamedTuple):
 
     def render(self, txn: Txn, **values: object) -> str:
         """Format the message in the wording of the cluster's feature level."""
-        template = self.current if txn.cluster.feature_level >= LEVEL else self.legacy
+        template = self.current if txn.cluster.supports(REWORDED_TEXTS) else self.legacy
         return template.format(**values)
 
 

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import BASE_LEVEL, GANGS, IDLE_GPU_REPORTS, LOAD_REPORTS, PROGRAM_STATUS, SinceLevel
 
 #: The lookahead is needed because `$` also matches before a trailing newline.
 NAME = r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]*$(?!\n)"
@@ -153,7 +153,7 @@ class PeerFacts(Value, frozen=True):
     gpus: Annotated[tuple[Gpu, ...], Meta(max_length=64)] = ()
     labels: Annotated[tuple[Short, ...], Meta(max_length=32)] = ()
     #: The highest feature level that the node's release supports.
-    feature_level: Natural = 1
+    feature_level: Natural = BASE_LEVEL
     #: The reason that the node does not accept jobs, such as low disk space or a missing shim. Empty if it is ready.
     not_ready: Short = ""
     #: The quota of the node's artifact store, or 0 if there is no quota.
@@ -191,7 +191,7 @@ class Needs(Value, frozen=True):
     #: The nodes that may run the job. If empty, any node may run it.
     peers: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
     #: Number of nodes that run the job together, as a gang. The other requirements apply to each node.
-    nodes: Annotated[int, Meta(ge=1, le=MAX_GANG_NODES), SinceLevel(4)] = 1
+    nodes: Annotated[int, Meta(ge=1, le=MAX_GANG_NODES), SinceLevel(GANGS)] = 1
 
 
 class Input(Value, frozen=True):
@@ -277,11 +277,11 @@ class Beat(Value, frozen=True):
     facts: PeerFacts | None = None
     progress: Annotated[tuple[JobProgress, ...], Meta(max_length=256)] = ()
     #: The machine's load, sent only when it has changed.
-    load: Annotated[MachineLoad | None, SinceLevel(2)] = None
+    load: Annotated[MachineLoad | None, SinceLevel(LOAD_REPORTS)] = None
     #: The status of the node's programs, sent only when it has changed.
-    programs: Annotated[Programs | None, SinceLevel(3)] = None
+    programs: Annotated[Programs | None, SinceLevel(PROGRAM_STATUS)] = None
     #: The GPUs that running jobs leave idle, sent only when the list has changed.
-    idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, SinceLevel(4)] = None
+    idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, SinceLevel(IDLE_GPU_REPORTS)] = None
 
 
 #: A finite number as a decimal string, so that comparisons are exact and identical on every machine.

@@ -38,7 +38,7 @@ from executors.agent.context import AgentContext, AgentOptions
 from executors.agent.departure import Departure, require_ephemeral_support
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
 from executors.agent.node_facts import NodeFactsCollector
-from executors.agent.node_programs import PROGRAM_STATUS_LEVEL, ProgramFailureTracker
+from executors.agent.node_programs import ProgramFailureTracker
 from executors.agent.project_builds import ProjectBuildCache
 from executors.agent.reconcile import (
     ActionKind,
@@ -66,6 +66,7 @@ from executors.storage.limits import RateLimiter
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from executors.tracking import recorder
+from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.schema.peers import STOPPING
 
@@ -446,7 +447,7 @@ class Agent:
         }
         limit_s = self.context.timing.gpu_idle_ms / 1000
         self._idle_gpus.update(self.node.telemetry, running, self._clock.boot_s(), limit_s)
-        if self.context.feature_level >= 4:  # Earlier releases cannot decode this report.
+        if self.context.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
             self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
     async def _record_losses(self) -> None:
@@ -464,7 +465,7 @@ class Agent:
     def _program_status(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
         context = self.context
-        if context.feature_level < PROGRAM_STATUS_LEVEL:
+        if context.feature_level < PROGRAM_STATUS:
             return {}
         ready = context.projects.ready if context.projects is not None else ()
         return context.programs.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")

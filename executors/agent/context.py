@@ -23,6 +23,7 @@ from executors.threads import run_in_thread_pool
 from statemachine import queries
 from statemachine.commands import Command, encode_command
 from statemachine.errors import Result
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.queries import ResolvedInput
 from statemachine.replica import Replica
 from statemachine.settings import Timing
@@ -88,7 +89,7 @@ class AgentContext:
     def feature_level(self) -> int:
         """The cluster's feature level, or 1 if it is not known yet."""
         state = self.replica.live_state()
-        return state.cluster.feature_level if state is not None else 1
+        return state.cluster.feature_level if state is not None else BASE_LEVEL
 
     async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await run_in_thread_pool(self.disk, call, *args, **kwargs)
@@ -140,7 +141,7 @@ class AgentOptions:
     last_start_ms: int = 0
     release: str = ""
     #: Highest feature level that this release supports.
-    feature_level: int = 1
+    feature_level: int = BASE_LEVEL
     #: Maximum number of concurrent job shims. 0 means twice the number of CPU slots and GPUs, but at least 32.
     max_processes: int = 0
     starts_per_s: float = 50.0

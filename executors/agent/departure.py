@@ -25,8 +25,8 @@ from executors.agent.reconcile import JobStartLimiter
 from executors.agent.runner.job_runners import JobRunnerRegistry
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
-from statemachine.commands import FEATURE_LEVELS
-from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer
+from statemachine.commands.peers import LeavePeer
+from statemachine.feature_levels import EPHEMERAL_NODES
 from statemachine.replica import Consistency, Halted, ReplicaError
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import STOPPING
@@ -48,7 +48,7 @@ LEVEL_WAIT_S = 10.0
 
 async def require_ephemeral_support(context: AgentContext) -> None:
     """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
-    required, deadline_s = FEATURE_LEVELS[JoinEphemeralPeer], None
+    required, deadline_s = EPHEMERAL_NODES, None
     while (level := context.feature_level) < required:
         with contextlib.suppress(ReplicaError):
             await context.replica.read(lambda state: None, consistency=Consistency.LINEARIZABLE)

@@ -23,6 +23,7 @@ from executors.machine.gpu import health
 from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, devices_to_blame
 from executors.machine.gpu.nvml import GpuReading, GpuScanResult, Scanner
 from statemachine.commands.peers import DrainGpu
+from statemachine.feature_levels import LOAD_REPORTS
 from statemachine.replica import ReplicaError
 from statemachine.types import Gpu, MachineLoad, PeerFacts
 from statemachine.work.gang_members import NETWORK_LABEL
@@ -165,7 +166,7 @@ class NodeFactsCollector:
     def _measure_load(self) -> None:
         """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""
         now, state = self._context.clock.boot_s(), self._context.replica.live_state()
-        if now - self._load_measured_s < LOAD_EVERY_S or state is None or state.cluster.feature_level < 2:
+        if now - self._load_measured_s < LOAD_EVERY_S or state is None or not state.cluster.supports(LOAD_REPORTS):
             return
         self._load_measured_s = now
         load = self._context.driver.load()

@@ -24,6 +24,7 @@ from executors.jobs.environment import job_environment
 from executors.jobs.input_files import STATE_DIR
 from executors.process.shim_client import ShimOrder
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
 from statemachine.schema.jobs import Job
 from statemachine.settings.branches import CONFIG
 from statemachine.settings.templates import OutputRule, Template
@@ -42,7 +43,7 @@ FIRST_OPENING, MACHINE_SPEED = "first_opening", "machine_speed"
 PLAYER_TREES = ("tree_a", "tree_b")
 #: The values of evaluation placeholders that neither the work item nor the template sets.
 FALLBACKS = {"options_a": "{}", "options_b": "{}"}
-#: The placeholders that only releases with feature level `LATER_LEVEL` fill in by themselves.
+#: The placeholders that only releases that support `AUTOMATIC_PLACEHOLDERS` fill in by themselves.
 LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED})
 LATER_LEVEL = 4
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
@@ -172,7 +173,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
 
 def later_placeholders(template: Template, provided: Collection[str], level: int) -> list[str]:
     """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
-    if level >= LATER_LEVEL:
+    if level >= AUTOMATIC_PLACEHOLDERS:
         return []
     return sorted((input_placeholders(template)[0] & LATER).difference(provided, template.defaults))
 

@@ -11,8 +11,9 @@ from ringrift_cluster.autoscaler.budget import BudgetChecker, sustainable_rate
 from ringrift_cluster.autoscaler.costs import trial_launches_left
 from ringrift_cluster.autoscaler.demand import SelfplayDemand, WaitingDemand, can_run
 from ringrift_cluster.autoscaler.machine_types import has_trial_left, is_suspended_for
-from ringrift_cluster.autoscaler.offers import PILOTS_LEVEL, MachineOffer
+from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.trials import Trial
+from statemachine.feature_levels import PILOTS
 from statemachine.nodes.rentals import suspended_machine_types
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rentals, Rented
@@ -258,8 +259,8 @@ class _LaunchStep:
     def _within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
         for offer in offers:
-            if offer.is_pilot and self._state.cluster.feature_level < PILOTS_LEVEL:
-                self.reasons.append(f"{offer.type} pilots require feature level {PILOTS_LEVEL}")
+            if offer.is_pilot and not self._state.cluster.supports(PILOTS):
+                self.reasons.append(f"{offer.type} pilots require feature level {PILOTS}")
             elif 0 < offer.max_running <= self._existing[offer.type]:
                 self.reasons.append(f"{offer.type} is at its limit (max_running is {offer.max_running})")
             elif 0 < offer.max_queued <= self._queued[offer.type]:

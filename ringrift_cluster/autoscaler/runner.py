@@ -32,7 +32,7 @@ from ringrift_cluster.autoscaler.instances import (
     TerminateMachine,
     UpdateMachine,
 )
-from ringrift_cluster.autoscaler.offers import PILOTS_LEVEL, MachineOffer
+from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
 from ringrift_cluster.autoscaler.reconcile import (
@@ -45,13 +45,13 @@ from ringrift_cluster.autoscaler.reconcile import (
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.supervise import TaskReport
-from statemachine.accounting import prices
 from statemachine.alarms.rented_machines import describe_unsuitable_types
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RevokeToken
 from statemachine.errors import Code, Rejected
+from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, PRICE_HISTORY, RENTAL_RECORDS
 from statemachine.nodes.rentals import machine_name_prefix
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
@@ -68,11 +68,6 @@ CHECK_INTERVAL_S = 1.0
 TYPES_CACHE_S = 600.0
 #: Delay before a machine type that failed to launch is tried again.
 SOLD_OUT_RETRY_S = 600.0
-#: Feature level from which `rentals` is replicated. Below it, each new leader starts with empty rental records.
-RENTALS_LEVEL = 3
-#: Feature level from which `rentals.types` is replicated. Below it, the records last until the leader or the
-#: `autoscaling` setting changes.
-TYPE_RECORDS_LEVEL = 5
 DISABLED_MESSAGE = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
 
 
@@ -215,11 +210,11 @@ class Autoscaler:
             self._ended_at_ms = state.now_ms
         now, memory = self._monotonic_s(), self._known
         level = state.cluster.feature_level
-        if level >= TYPE_RECORDS_LEVEL:
+        if level >= MACHINE_TYPE_RECORDS:
             memory = replace(memory, rentals=state.rentals)
-        elif level >= RENTALS_LEVEL:
+        elif level >= RENTAL_RECORDS:
             memory = replace(memory, rentals=replace(state.rentals, types=memory.rentals.types))
-        has_pilots = level >= PILOTS_LEVEL
+        has_pilots = level >= PILOTS
         view = ProviderView(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if self._sold_out.get(offer.type, (0.0, ""))[0] <= now],
@@ -233,10 +228,10 @@ class Autoscaler:
         )
         scaling_plan = build_scaling_plan(state, policy, memory, view)
         rentals = scaling_plan.known.rentals
-        if level < TYPE_RECORDS_LEVEL:
+        if level < MACHINE_TYPE_RECORDS:
             rentals = replace(rentals, types={})
         self._rentals_update = None
-        if level >= RENTALS_LEVEL and rentals != state.rentals:
+        if level >= RENTAL_RECORDS and rentals != state.rentals:
             setting = state.settings.get("rentals")
             self._rentals_update = rentals, setting.version if setting is not None else 0
         self._known = scaling_plan.known
@@ -306,7 +301,7 @@ class Autoscaler:
         status = self._replica.status()
         name = f"{machine_name_prefix(status.cluster_id)}{self._fresh_name()}"
         level = (await self._replica.read(lambda state: state.cluster.feature_level)).value
-        exact_price = offer.price_per_hour if offer.price_per_hour and level >= prices.LEVEL else UNSET
+        exact_price = offer.price_per_hour if offer.price_per_hour and level >= PRICE_HISTORY else UNSET
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms, price_per_hour=exact_price))
         if await self._put(name, machine, None):
             log.info("event=machine_wanted machine=%s type=%s cents=%d", name, offer.type, offer.cents)

@@ -18,6 +18,7 @@ from statemachine import feature_levels
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.feature_levels import LINE_FEATURES
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -29,8 +30,6 @@ BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
 #: GPU memory per training job in the fleet profile: one batch of activations, 20 % for gradients, and 1 GiB for CUDA.
 TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
-#: First feature level at which the workloads on all nodes support line features and softened policy targets.
-LINES_LEVEL = 3
 
 
 def _workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
@@ -92,7 +91,7 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
             nice=nice,
         ),
     }
-    if level >= LINES_LEVEL:
+    if level >= LINE_FEATURES:
         by_name["initial"] = _template_with_parameters(by_name["initial"], lines="off")
         by_name["training"] = _template_with_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
     return by_name

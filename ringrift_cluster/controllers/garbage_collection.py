@@ -13,6 +13,7 @@ from statemachine import queries
 from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
+from statemachine.feature_levels import OUTPUT_EXPIRY
 from statemachine.indexes.artifacts import GamesEntry
 from statemachine.models import registry as model_registry
 from statemachine.schema.artifacts import HEURISTIC, RECORDS, RECOVERED, TRAINING_STATE, Artifact
@@ -26,8 +27,6 @@ from statemachine.work.window import totals_with_shared_games, trainable_game_fi
 
 #: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
-#: Earlier releases kept exports and by-products, so these expire only after the cluster reaches this feature level.
-OUTPUTS_LEVEL = 4
 #: Minimum lifetime of a registered orphan. Its nodes and buckets must see it listed, or it remains an orphan there, and
 #: training waits for an orphaned state however often the operator registers it.
 MIN_RECOVERED_LIFETIME_MS = 600_000
@@ -89,7 +88,7 @@ def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:
         if kind == PROJECT:
             old = (digest for _, digest in files if state.artifacts[digest].created_at_ms < since)
             yield from ((digest, "no project lists this code version any more") for digest in old)
-        elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.feature_level >= OUTPUTS_LEVEL:
+        elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.supports(OUTPUT_EXPIRY):
             yield from _expired_pipeline_outputs(state, kind, key)
 
 
@@ -207,7 +206,7 @@ def _expired_states(state: State) -> Iterator[Expiry]:
     A state that belongs to no model yet may still get one from a stage after training, as long as its job exists.
     """
     keys = [key for kind, key in state.index.artifacts if kind == TRAINING_STATE]
-    if not keys or state.cluster.feature_level < OUTPUTS_LEVEL:
+    if not keys or not state.cluster.supports(OUTPUT_EXPIRY):
         return
     retained = retained_states(state)
     for key in keys:

@@ -13,9 +13,9 @@ from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.compat.names import PARAMETERS
 from ringrift_cluster.controllers.work_items import with_upstream_inputs
 from statemachine import queries
-from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.experiments import heuristics
+from statemachine.feature_levels import CHAINED_WORK
 from statemachine.schema.work import Work
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
@@ -251,6 +251,6 @@ def _first_model_producer(state: State, config: str, old: Work | None) -> str:
     """
     if old is not None:
         return next((take.work for take in old.takes or () if take.name == "model"), "")
-    if state.cluster.feature_level < FEATURE_LEVELS[AddWork2] or queries.champion_digest(state, config):
+    if not state.cluster.supports(CHAINED_WORK) or queries.champion_digest(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")

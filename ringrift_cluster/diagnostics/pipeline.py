@@ -14,9 +14,9 @@ from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.evaluation.elo import target_reached_reason
-from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
+from statemachine.feature_levels import EXACT_LLR
 from statemachine.models.training_states import find_reason_to_wait
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
@@ -111,7 +111,7 @@ def gate_cap_warning(state: State, key: str, config: GameConfig) -> str:
     """Return a warning if `gate.cap_games` games cannot accept even a candidate that wins them all, or ""."""
     gate, group_games = config.gate, games_per_group(config)
     is_gated = config.enabled and not config.evaluation_only and gate.promote == "test"
-    if not is_gated or state.cluster.feature_level < EXACT_LLR_LEVEL:
+    if not is_gated or not state.cluster.supports(EXACT_LLR):
         return ""
     test = Sprt(gate.elo0, gate.elo1, gate.alpha_milli / 1000, gate.beta_milli / 1000, exact=True)
 

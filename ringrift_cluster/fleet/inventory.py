@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
 from ringrift_cluster.config.prices import cents_rounded_up
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine.accounting import prices
-from statemachine.feature_levels import as_known_at, convert_struct
+from statemachine.feature_levels import PRICE_HISTORY, as_known_at, convert_struct
 from statemachine.nodes import rentals
 from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
@@ -55,7 +54,7 @@ def format_voter_entries(voters: Voters) -> tuple[str, ...]:
 
 def restrict_to_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
-    if machine.price_per_hour and level < prices.LEVEL:
+    if machine.price_per_hour and level < PRICE_HISTORY:
         machine = replace(machine, cents=cents_rounded_up(machine.price_per_hour))
     return convert_struct(as_known_at(machine, level), Machine)
 

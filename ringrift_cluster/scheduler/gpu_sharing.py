@@ -16,6 +16,7 @@ from statistics import median
 
 from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
 from statemachine.accounting import speeds
+from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -36,7 +37,7 @@ FIT_ITERATIONS = 3
 
 def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
     """Return a function that maps a GPU name to its maximum number of jobs. Memory and `limits` may allow fewer."""
-    if state.cluster.feature_level < speeds.LEVEL:
+    if not state.cluster.supports(SPEED_MEASUREMENT):
         bound = state.limits.jobs_per_gpu
         return lambda device: bound
     measurements = [

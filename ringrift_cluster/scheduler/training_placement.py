@@ -24,6 +24,7 @@ from ringrift_cluster.scheduler.critical_path import BlockedResult, result_block
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, placeholder_job
+from statemachine.feature_levels import GANGS
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -39,7 +40,6 @@ from statemachine.work.eligibility import (
     placeable_gpus,
     placement_obstacle,
 )
-from statemachine.work.gang_members import LEVEL as GANG_LEVEL
 from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
 
@@ -165,7 +165,7 @@ def _reserve_starving_gangs(
 
 def _starving_gangs(state: State) -> Iterator[Work]:
     """Yield the pending gangs that have waited too long. Queues without a gang are not scanned."""
-    if state.cluster.feature_level < GANG_LEVEL:
+    if not state.cluster.supports(GANGS):
         return
     for _, _, group in state.index.groups():
         requests = islice(group.asks, MAX_EXAMINED)

@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.prices import PriceHistory, PricePeriod
 from statemachine.settings import Machine, Rental, Rentals
@@ -79,7 +80,7 @@ def overlapping_periods(
 
 
 def start_histories(txn: Txn) -> None:
-    """Start the history of every machine when the cluster reaches `LEVEL`."""
+    """Start the history of every machine when the cluster reaches the level of `PRICE_HISTORY`."""
     for name in sorted(txn.peers.rows):
         txn.prices.put(name, PriceHistory(name, price_periods(txn.state, name)))
     for name in sorted(txn.state.rentals.machines):
@@ -88,7 +89,7 @@ def start_histories(txn: Txn) -> None:
 
 def record_node_change(txn: Txn, name: str) -> None:
     """Update a machine's history after its node has joined, died, recovered or changed its size."""
-    if txn.cluster.feature_level >= LEVEL:
+    if txn.cluster.supports(PRICE_HISTORY):
         _record_period(txn, name, txn.state.machines().get(name), txn.state.rentals.machines.get(name))
 
 
@@ -98,7 +99,7 @@ def record_setting_change(txn: Txn, name: str, value: str) -> None:
     The new value is decoded here, because it takes effect in the state only when the transaction commits.
     """
     group, _, key = name.partition("/")
-    if txn.cluster.feature_level < LEVEL or group not in ("machine", "rentals"):
+    if not txn.cluster.supports(PRICE_HISTORY) or group not in ("machine", "rentals"):
         return
     state, decoded = txn.state, settings_codec.decode(name, value) if value else None
     if isinstance(decoded, Rentals):

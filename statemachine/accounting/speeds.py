@@ -17,6 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -54,7 +55,7 @@ def with_job_params(work: Work, job: Job) -> Work:
 
 def count_jobs_sharing_gpus(txn: Txn, peer: str, gpus: tuple[str, ...], job: str = "") -> int:
     """Count the jobs that use these GPUs on a node, including `job`. Return 1 for a job without a GPU."""
-    if not gpus or txn.cluster.feature_level < LEVEL:
+    if not gpus or not txn.cluster.supports(SPEED_MEASUREMENT):
         return 1
     other_jobs_gpus = (txn.jobs.rows[name].gpus for name in txn.state.index.live_jobs_of(peer) if name != job)
     return 1 + sum(not set(gpus).isdisjoint(job_gpus) for job_gpus in other_jobs_gpus)
@@ -75,7 +76,7 @@ def median_games_per_hour(row: Speed | None) -> int:
 
 def choose_game_count(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
     """Return the number of games for a job that is about to be assigned, or UNSET if the item specifies the number."""
-    if spec.params.get("games") != AUTO or txn.cluster.feature_level < LEVEL:
+    if spec.params.get("games") != AUTO or not txn.cluster.supports(SPEED_MEASUREMENT):
         return UNSET
     config = txn.state.config(spec.config)
     if config is None:
@@ -109,7 +110,9 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     if not (games and job.started_at_ms and duration_ms and txn.state.config(job.config)):
         return
     sharer_count = job.sharers or 1
-    if txn.cluster.feature_level < LEVEL or count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job) != sharer_count:
+    if not txn.cluster.supports(SPEED_MEASUREMENT):
+        return
+    if count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job) != sharer_count:
         return
     device = job_device(txn.state, job.peer, job.gpus, job.claim)
     key = speed_key(job.work_type, job.config, device, sharer_count)

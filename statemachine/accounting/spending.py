@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from statemachine.accounting import costs, speeds
 from statemachine.accounting.usage import config_totals
+from statemachine.feature_levels import SPENDING_ACCOUNTING, SPENDING_REQUIRES_CONFIG
 from statemachine.schema.figures import Spent
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
-LEVEL = 3
 #: The relative speed of the fastest device, in thousandths.
 FULL_SPEED = 1_000
 
@@ -68,9 +68,10 @@ def relative_speed(state: State, game: str, device: str) -> int:
 
 def record_job_spending(txn: Txn, job: Job) -> None:
     """Add a job that has just finished to its config's spending."""
-    level = txn.cluster.feature_level
-    # Spending is only ever compared between configs, so from level 4 on a job without a config is not counted.
-    if level < LEVEL or (level >= 4 and not job.config):
+    # Spending is only ever compared between configs.
+    if not job.config and txn.cluster.supports(SPENDING_REQUIRES_CONFIG):
+        return
+    if not txn.cluster.supports(SPENDING_ACCOUNTING):
         return
     totals, job_spending = config_totals(txn, job.config), of_job(txn.state, job)
     txn.totals.put(job.config, replace(totals, spent=add_spending(totals.spent or Spent(), job_spending)))

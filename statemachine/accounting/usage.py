@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from statemachine.accounting.speeds import LEVEL, evict_oldest_if_full
+from statemachine.accounting.speeds import evict_oldest_if_full
+from statemachine.feature_levels import USAGE_ACCOUNTING
 from statemachine.schema.figures import Totals, Usage, usage_key
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
@@ -42,7 +43,7 @@ def is_training_dominant(state: State, configs: Iterable[str]) -> bool:
 
 def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
     """Add a job that has just finished to the usage of its work type and config."""
-    if txn.cluster.feature_level < LEVEL:
+    if not txn.cluster.supports(USAGE_ACCOUNTING):
         return
     now = txn.now_ms
     cost = job_machine_ms(job, now)

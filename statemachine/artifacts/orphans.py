@@ -11,6 +11,7 @@ from statemachine.commands.artifacts import AddHolder
 from statemachine.commands.models import KeepModel, PromoteModel
 from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import ORPHAN_ORIGINS
 from statemachine.models import registry as model_registry
 from statemachine.models import reproductions
 from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
@@ -46,7 +47,7 @@ def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
 
 def await_orphan_reports(txn: Txn) -> None:
     """Record that any node may store training states that are newer than the restored cluster state."""
-    if txn.cluster.feature_level >= ORIGIN_LEVEL:
+    if txn.cluster.supports(ORPHAN_ORIGINS):
         names = sorted(name for name, peer in txn.peers.rows.items() if peer.role != SSH)
         txn.cluster = replace(txn.cluster, orphaned_states=dict.fromkeys(names, ()) or UNSET)
 

@@ -20,6 +20,13 @@ from statemachine.commands.artifacts import (
     RequestSync,
 )
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import (
+    CODE_VERSIONS,
+    GAME_RECORDS,
+    RELEASE_REQUIRES_REMAINING_COPY,
+    STAGES_AFTER_TRAINING,
+    TRAINING_STATES,
+)
 from statemachine.models import lineage
 from statemachine.models import registry as model_registry
 from statemachine.query_results import File, Manifest, Share
@@ -30,9 +37,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.types import Output
 from statemachine.work import chains, checkpoints, project_versions
-
-#: From this feature level on, a copy on a node that is leaving does not allow another node to release its copy.
-REMAINING_COPIES_LEVEL = 5
 
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
@@ -49,9 +53,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     if existing is not None:
         _record_verified_copy(txn, existing, job.peer)
     else:
-        version = (
-            project_versions.job_code_version(txn.state, job) if txn.cluster.feature_level >= lineage.LEVEL else ""
-        )
+        version = project_versions.job_code_version(txn.state, job) if txn.cluster.supports(CODE_VERSIONS) else ""
         txn.artifacts.put(
             output.digest,
             Artifact(
@@ -77,7 +79,7 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
 def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:
     """Return whether a file is a job's output of a kind that has no meaning to the cluster, such as `weights`."""
     has_own_rules = file.kind in ("model", "games", HEURISTIC, TRAINING_STATE, checkpoints.KIND)
-    return txn.cluster.feature_level >= chains.LEVEL and bool(file.job) and not has_own_rules
+    return txn.cluster.supports(STAGES_AFTER_TRAINING) and bool(file.job) and not has_own_rules
 
 
 def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:
@@ -92,7 +94,7 @@ def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:
     )
     lineage.record_lineage(txn, digest, training, training_job)
     states = [output.digest for output in training_job.outputs if output.kind == TRAINING_STATE]
-    if states and txn.cluster.feature_level >= chains.LEVEL and txn.models.require(digest).config == spec.config:
+    if states and txn.cluster.supports(TRAINING_STATES) and txn.models.require(digest).config == spec.config:
         txn.models.change(digest, state=states[0])
 
 
@@ -103,7 +105,7 @@ def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
     """
     if output.kind == "model" and chains.is_continued(txn.state, work):
         return "weights"
-    if txn.cluster.feature_level >= 4 and output.kind == "games" and work.spec.work_type == "evaluation":
+    if output.kind == "games" and work.spec.work_type == "evaluation" and txn.cluster.supports(GAME_RECORDS):
         return RECORDS
     return output.kind
 
@@ -186,7 +188,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
         return False
     state = txn.state
     other_holders = [p for p in replication.healthy_holders(state, artifact) if p.peer != cmd.peer]
-    if txn.cluster.feature_level >= REMAINING_COPIES_LEVEL:
+    if txn.cluster.supports(RELEASE_REQUIRES_REMAINING_COPY):
         remaining = last_copies.remaining_holders(state)
         other_holders = [holder for holder in other_holders if holder.peer in remaining]
     store_copies = len(replication.object_stores_holding(artifact))

@@ -10,6 +10,7 @@ from itertools import islice
 from msgspec import Struct
 
 from statemachine.artifacts import last_copies
+from statemachine.feature_levels import CODE_VERSIONS, TRAINING_STATES
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
@@ -22,6 +23,8 @@ PLAN_ROWS = 2_000
 FALLBACK_AFTER = 2
 #: Number of `collect_ms` intervals for which each fallback node is tried.
 FALLBACK_FOR = 5
+#: The kinds of files that have as many copies as models by default, each with the feature level rule that says so.
+_REPLICATED_LIKE_MODELS = {PROJECT: CODE_VERSIONS, TRAINING_STATE: TRAINING_STATES}
 
 
 class PlannedCopy(Struct, frozen=True):
@@ -81,9 +84,10 @@ def object_stores_holding(row: Artifact) -> list[str]:
 def required_copies(state: State, kind: str) -> int:
     """Return how many storage nodes should hold a file of this kind. Code and training state count as models."""
     rules = state.artifact_rules
-    level = {PROJECT: 3, TRAINING_STATE: 4}.get(kind)
-    like_model = level is not None and kind not in rules.copies and state.cluster.feature_level >= level
-    return rules.wanted("model" if like_model else kind)
+    level_rule = _REPLICATED_LIKE_MODELS.get(kind)
+    if level_rule is not None and kind not in rules.copies and state.cluster.supports(level_rule):
+        return rules.wanted("model")
+    return rules.wanted(kind)
 
 
 def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:

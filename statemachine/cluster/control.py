@@ -13,6 +13,7 @@ from statemachine.cluster import tokens
 from statemachine.commands import Command, Once, command_wire_name, unwrap_command
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
 from statemachine.errors import Code, Done, Refused
+from statemachine.feature_levels import EVENT_DETAILS, PRICE_HISTORY, REGISTRATION_DEADLINES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
@@ -82,7 +83,7 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
         return {"version": version}
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
     prices.record_setting_change(txn, cmd.name, value)
-    fields = _changed_fields(old.value, value) if old is not None and txn.cluster.feature_level >= 3 else ""
+    fields = _changed_fields(old.value, value) if old is not None and txn.cluster.supports(EVENT_DETAILS) else ""
     txn.emit("SettingChanged", cmd.name, version=str(version + 1), by=cmd.by, fields=fields)
     return {"version": version + 1}
 
@@ -154,9 +155,9 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     if cmd.level != cluster.feature_level:
         txn.cluster = replace(cluster, feature_level=cmd.level)
         txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
-        if cluster.feature_level < prices.LEVEL <= cmd.level:
+        if cluster.feature_level < PRICE_HISTORY <= cmd.level:
             prices.start_histories(txn)
-        if cluster.feature_level < tokens.REGISTRATION_LEVEL <= cmd.level:
+        if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
             tokens.start_registration_deadlines(txn)
     return cmd.level
 

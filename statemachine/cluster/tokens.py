@@ -18,6 +18,7 @@ from statemachine.commands.tokens import (
     RevokeToken,
 )
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import REGISTRATION_DEADLINES, SORTED_TOKEN_REVOCATION
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.state import Txn
@@ -35,8 +36,6 @@ NODE_NOT_REGISTERED = "its node did not register in time"
 REGISTRATION_LEVEL = 5
 #: The time from obtaining a token to registering, in which a node must also download the cluster state.
 REGISTRATION_MS = 15 * 60_000
-#: From this feature level on, the tokens of a removed node end in the order of their names instead of in table order.
-SORTED_REVOCATION_LEVEL = 5
 #: The permissions that each scope grants.
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),
@@ -156,7 +155,7 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     is_voter = any(voter.node == cmd.peer for voter in txn.state.voters.voters)
     if is_voter or (peer is not None and peer.role == "voter"):
         raise Refused(Code.CONFLICT, f"{cmd.peer!r} is a voter and cannot use a join token; choose another node ID")
-    deadline_ms = txn.now_ms + REGISTRATION_MS if txn.cluster.feature_level >= REGISTRATION_LEVEL else 0
+    deadline_ms = txn.now_ms + REGISTRATION_MS if txn.cluster.supports(REGISTRATION_DEADLINES) else 0
     row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, deadline_ms, cmd.peer, bought_with=cmd.join)
     if node_token is not None and reclaims:
         _release_ephemeral_id(txn, node_token)
@@ -195,7 +194,7 @@ def _has_registered(txn: Txn, node_token: Token) -> bool:
 
 
 def start_registration_deadlines(txn: Txn) -> None:
-    """Give a deadline to the tokens of ephemeral nodes that never registered below `REGISTRATION_LEVEL`.
+    """Give a deadline to the tokens of ephemeral nodes that never registered before `REGISTRATION_DEADLINES` applied.
 
     Other tokens are left alone: a permanent node is no longer listed after a long outage, but may still return.
     """
@@ -235,7 +234,7 @@ def end_ephemeral_token(txn: Txn, peer: str, reason: str) -> None:
 def revoke_node_tokens(txn: Txn, peer: str, reason: str) -> None:
     """Revoke all tokens of a node."""
     names = [name for name, token in txn.state.tokens.items() if token.peer == peer and not token.ended]
-    if txn.cluster.feature_level >= SORTED_REVOCATION_LEVEL:
+    if txn.cluster.supports(SORTED_TOKEN_REVOCATION):
         names.sort()
     for name in names:
         _invalidate_token(txn, txn.tokens.require(name), reason)

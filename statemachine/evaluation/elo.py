@@ -24,6 +24,7 @@ from itertools import combinations
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
+from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.models.registry import participant_model_digest, promoting_gauntlet
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
@@ -147,7 +148,7 @@ def target_reached_reason(state: State, key: str) -> str:
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:
         return ""
-    if state.cluster.feature_level >= RECORDED_RATING_LEVEL:
+    if state.cluster.supports(RECORDED_RATINGS):
         elo = recorded_rating(state, key)
     else:
         table = config_results(state, key)

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING
 from statemachine.models.registry import (
     note_failed_test,
     participant_model_digest,
@@ -55,7 +56,7 @@ def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
             f"invalid gauntlet {cmd.gauntlet!r}: elo1 must be greater than elo0, "
             "and cap_games must be at least floor_games",
         )
-    exact_llr = True if txn.cluster.feature_level >= EXACT_LLR_LEVEL else UNSET
+    exact_llr = True if txn.cluster.supports(EXACT_LLR) else UNSET
     gauntlet = Gauntlet(cmd, GauntletStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr)
     txn.gauntlets.put(cmd.gauntlet, gauntlet)
     txn.emit("GauntletStarted", cmd.gauntlet, config=cmd.config, candidate=cmd.candidate)
@@ -69,7 +70,7 @@ def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int =
     """
     gauntlet = txn.gauntlets.get(name)
     # Update finished gauntlets too, because ratings need to know how many valid games promoted a model.
-    is_correction = sign < 0 and txn.cluster.feature_level >= 2
+    is_correction = sign < 0 and txn.cluster.supports(MATCH_CORRECTIONS)
     if gauntlet is None or not (gauntlet.status is GauntletStatus.RUNNING or is_correction):
         return False
     spec = gauntlet.spec
@@ -117,7 +118,7 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
                 f"cannot accept the model: llr_milli ({cmd.evidence.llr_milli}) has not reached a positive upper bound",
             )
     txn.gauntlets.change(cmd.gauntlet, status=verdict, finished_at_ms=txn.now_ms, evidence=cmd.evidence)
-    if txn.cluster.feature_level < 2:
+    if not txn.cluster.supports(REPEATABLE_GATING):
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
     elif participant_model_digest(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):

@@ -10,6 +10,7 @@ from msgspec import UNSET, UnsetType
 
 from statemachine.commands.matches import RecordMatch
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import HEURISTIC_PLAYERS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.artifacts import HEURISTIC, Artifact
 from statemachine.schema.matches import InPlan, Match, PairStanding, pair_key
@@ -82,7 +83,7 @@ def check_participant(txn: Txn, config: str, participant: str) -> None:
 
 def _heuristic_weights(txn: Txn, digest: str) -> Artifact | None:
     """Return the artifact with this digest if it contains heuristic weights."""
-    artifact = txn.artifacts.get(digest) if txn.cluster.feature_level >= 3 else None
+    artifact = txn.artifacts.get(digest) if txn.cluster.supports(HEURISTIC_PLAYERS) else None
     return artifact if artifact is not None and artifact.kind == HEURISTIC else None
 
 

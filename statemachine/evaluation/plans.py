@@ -23,8 +23,8 @@ from statemachine.commands.plans import (
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import matches
-from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.meetings import PlanScoreboard
+from statemachine.feature_levels import EXACT_LLR
 from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
 from statemachine.state import Txn
@@ -82,7 +82,7 @@ def start(
         )
     for player in cmd.players:
         matches.check_participant(txn, cmd.config, player)
-    exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.feature_level >= EXACT_LLR_LEVEL else UNSET
+    exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.supports(EXACT_LLR) else UNSET
     plan = Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt, options=options)
     txn.plans.put(cmd.plan, plan)
     txn.emit("PlanStarted", cmd.plan, config=cmd.config, format=cmd.format, players=str(len(cmd.players)))

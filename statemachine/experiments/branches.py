@@ -29,6 +29,12 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets
+from statemachine.feature_levels import (
+    BRANCH_NESTING_CHECK,
+    BRANCH_POSITION_COUNTS,
+    CHECKED_TAKEOVERS,
+    LATE_TAKEOVER_UNDO,
+)
 from statemachine.models import registry as model_registry
 from statemachine.schema.branches import Branch, BranchStatus, TakenOver
 from statemachine.schema.figures import Spent, Totals
@@ -44,13 +50,6 @@ from statemachine.work import queue as work_queue
 
 #: Statuses with which a branch can finish, automatically or at an operator's request.
 FINAL_STATUSES = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
-#: From this feature level on, take-overs check that their files still exist and can be undone in sequence.
-CHECKED_LEVEL = 4
-#: From this feature level on, a change that is nested too deeply to decode is refused as invalid.
-NESTING_LEVEL = 4
-#: From this feature level on, undoing a take-over replaces a champion that the branch has gained since, and does not
-#: resume a branch whose training states have expired.
-LATE_UNDO_LEVEL = 5
 
 
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
@@ -87,7 +86,9 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     )
     if not spec.anew:
         initial_totals = replace(initial_totals, generations=totals.generations)
-    if txn.cluster.feature_level >= 4 and (positions := totals.positions + (totals.positions_before or 0)):
+    if txn.cluster.supports(BRANCH_POSITION_COUNTS) and (
+        positions := totals.positions + (totals.positions_before or 0)
+    ):
         initial_totals = replace(initial_totals, positions_before=positions)
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
@@ -115,7 +116,7 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
         changed_config = branch_settings.apply_changes(config, spec.changes)
         settings_codec.decode(f"config/{spec.parent}", changed_config, txn.cluster.feature_level)
     except ValueError as error:
-        if isinstance(error.__cause__, RecursionError) and txn.cluster.feature_level < NESTING_LEVEL:
+        if isinstance(error.__cause__, RecursionError) and not txn.cluster.supports(BRANCH_NESTING_CHECK):
             # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.
             raise error.__cause__ from None
         raise Refused(Code.INVALID, f"branch {spec.branch!r}: {error}") from None
@@ -168,7 +169,7 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         return {"branch": key, "repeat": True}
     version = branch.spec.version
     if (
-        txn.cluster.feature_level >= CHECKED_LEVEL
+        txn.cluster.supports(CHECKED_TAKEOVERS)
         and version
         and not project_versions.is_version_listed(txn.state, version)
     ):
@@ -239,7 +240,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     takeover, parent = branch.taken_over, branch.spec.parent
     if takeover is None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"{parent} has not taken over branch {branch.branch!r}")
-    checked = txn.cluster.feature_level >= CHECKED_LEVEL
+    checked = txn.cluster.supports(CHECKED_TAKEOVERS)
     for name, (text, version) in takeover.settings.items():
         if txn.settings.require(name).version != version:
             raise Refused(
@@ -258,7 +259,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
         model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
     champion_deleted = checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     if takeover.model is not None and (roll_back or previous != takeover.champion) and not champion_deleted:
-        if txn.cluster.feature_level >= LATE_UNDO_LEVEL:
+        if txn.cluster.supports(LATE_TAKEOVER_UNDO):
             model_registry.demote_champion(txn, branch.branch, txn.state.index.champions[branch.branch])
         # Return the champion to the branch, in its state before the take-over.
         txn.models.put(takeover.champion, replace(takeover.model, kept=txn.models.require(takeover.champion).kept))
@@ -281,7 +282,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
 def _have_states_expired(txn: Txn, parent: str, takeover: TakenOver) -> bool:
     """Return whether a branch trains with state, and retention no longer keeps the states that it had."""
     state = txn.state
-    if txn.cluster.feature_level < LATE_UNDO_LEVEL or txn.now_ms < takeover.at_ms + state.retention.work_ms:
+    if not txn.cluster.supports(LATE_TAKEOVER_UNDO) or txn.now_ms < takeover.at_ms + state.retention.work_ms:
         return False
     template = state.template(state.configs()[parent].training.stage.template)
     return template is not None and template.state

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
+from statemachine.feature_levels import BASE_LEVEL, STOP_BEFORE_REQUEUE
 from statemachine.schema import Row
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -26,8 +27,6 @@ T = TypeVar("T", Timing, Retention)
 _PENDING, _RUNNING = WorkStatus.PENDING, Actual.RUNNING
 _ALIVE, _SUSPECT = PeerStatus.ALIVE, PeerStatus.SUSPECT
 
-#: From this feature level on, a job that does not start in time is asked to stop before its work item is requeued.
-STOP_BEFORE_REQUEUE_LEVEL = 3
 #: The table whose deadlines depend on each duration in `Timing` or `Retention`.
 TABLE_BY_DURATION: Mapping[str, str] = {
     "suspect_after_ms": "peers",
@@ -64,7 +63,7 @@ def _renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
     return max(job.renewed_at_ms, peer.heard_at_ms) if peer else job.renewed_at_ms
 
 
-def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> int:
+def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = BASE_LEVEL) -> int:
     if job.actual not in LIVE_JOB:
         return 0
     due = renewed_at_ms + job.lease_ms
@@ -73,7 +72,7 @@ def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 
         return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
     # A job with a start lease is due after `start_within_ms`. Any other job may be running under its full lease.
     window_ms = max(timing.start_within_ms, job.lease_ms)
-    stop_requested = level >= STOP_BEFORE_REQUEUE_LEVEL and job.desired is Desired.STOP
+    stop_requested = level >= STOP_BEFORE_REQUEUE and job.desired is Desired.STOP
     return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))
 
 

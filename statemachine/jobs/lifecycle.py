@@ -26,6 +26,7 @@ from statemachine.commands.jobs import (
     StopJob,
 )
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import CHECKPOINT_REPLICATION, REWORDED_TEXTS, STOP_BEFORE_REQUEUE
 from statemachine.indexes import deadlines
 from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, start_failures
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
@@ -190,7 +191,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
             Code.CONFLICT,
             f"artifact {cmd.digest} is already registered as {artifact.kind} and cannot become a checkpoint",
         )
-    if txn.cluster.feature_level < checkpoints.REPLICATION_LEVEL:
+    if not txn.cluster.supports(CHECKPOINT_REPLICATION):
         checkpoints.delete_item_checkpoints(txn, work)
     elif artifact in checkpoints.retained_checkpoints(txn.state, work):
         return False
@@ -397,12 +398,12 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             start_failures.record_failed_start(txn, job, reason)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
-        if txn.cluster.feature_level < deadlines.STOP_BEFORE_REQUEUE_LEVEL or not request_stop(txn, job, reason):
+        if not txn.cluster.supports(STOP_BEFORE_REQUEUE) or not request_stop(txn, job, reason):
             mark_lost(txn, job, reason)
 
 
 def _late_start_reason(txn: Txn, job: Job) -> str:
     reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=txn.now_ms - job.granted_at_ms)
-    if txn.cluster.feature_level >= stored_texts.LEVEL and (build := describe_build(txn.state, job)):
+    if txn.cluster.supports(REWORDED_TEXTS) and (build := describe_build(txn.state, job)):
         reason += f": {build}; the build continues, and the item is queued again"
     return reason

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from statemachine import stored_texts
+from statemachine.feature_levels import FAIR_QUARANTINE
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
@@ -23,7 +24,7 @@ from statemachine.work.gang_members import responsible_job
 #: From this feature level on, failures of every error class are compared across nodes, and at most half of the nodes in
 #: a hardware class are quarantined.
 COMPARE_ALL_LEVEL = 2
-#: Error classes that either the program or one node's installation can cause. Used only below `COMPARE_ALL_LEVEL`.
+#: Error classes that either the program or one node's installation can cause. Used only without `FAIR_QUARANTINE`.
 AMBIGUOUS = frozenset({"user", "no_output"})
 #: Maximum number of pending items to examine. Items that have already been tried are at the front of the queue.
 MAX_ITEMS = 256
@@ -49,7 +50,7 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
     installation causes failures on only one node, so that node is still quarantined.
     """
     node_threshold = txn.state.limits.poisoned_after_peers
-    if txn.cluster.feature_level >= COMPARE_ALL_LEVEL:
+    if txn.cluster.supports(FAIR_QUARANTINE):
         failed_on = {job.peer}
         for item in (txn.work.require(job.work), *_similar_pending_items(txn, job)):
             failed_on |= _nodes_where_failed(txn, item)
@@ -129,7 +130,7 @@ def count_reconnection(txn: Txn, node: Peer) -> None:
 
 def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
-    if txn.cluster.feature_level >= COMPARE_ALL_LEVEL:
+    if txn.cluster.supports(FAIR_QUARANTINE):
         class_size, quarantined_count = _hardware_class_counts(txn, node.peer)
         if 2 * (quarantined_count + 1) > class_size:
             return

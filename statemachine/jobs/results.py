@@ -13,6 +13,13 @@ from statemachine.commands.matches import VoidMatch, VoidNodeMatches
 from statemachine.errors import Code, Refused
 from statemachine.evaluation import gauntlets, matches, plans
 from statemachine.experiments import searches
+from statemachine.feature_levels import (
+    ARTIFACT_REMOVAL,
+    GAME_DEDUPLICATION,
+    GAME_RECORDS,
+    MATCH_AUDITS,
+    UNRATED_EVALUATIONS,
+)
 from statemachine.indexes.matches import AUDIT, AUDIT_OF
 from statemachine.schema.artifacts import RECORDS
 from statemachine.schema.matches import Match
@@ -23,8 +30,6 @@ from statemachine.work import chains
 
 #: The parameter of an audit evaluation that identifies the match it replays.
 AUDITED = "audited"
-#: From this feature level on, the games in a file are counted once, even if several jobs produce the same file.
-DEDUPLICATE_GAMES_LEVEL = 3
 
 
 def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
@@ -35,10 +40,11 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     needs_model = spec.work_type in ("training", "initial") or chains.training_item(txn.state, work) is not work
     if needs_model and not chains.is_continued(txn.state, work) and not any(o.kind == "model" for o in cmd.outputs):
         raise Refused(Code.INVALID, f"{spec.work_type} work item {work.work!r} reported no model")
-    # From feature level 3 on, a player may play against itself, which produces no match result.
-    rated = "participant_a" in spec.params or txn.cluster.feature_level < 3
-    if spec.work_type == "evaluation" and cmd.match is None and rated:
-        raise Refused(Code.INVALID, f"evaluation work item {work.work!r} reported no match result")
+    if spec.work_type == "evaluation" and cmd.match is None:
+        # A player may play against itself, which produces no match result.
+        is_unrated = "participant_a" not in spec.params and txn.cluster.supports(UNRATED_EVALUATIONS)
+        if not is_unrated:
+            raise Refused(Code.INVALID, f"evaluation work item {work.work!r} reported no match result")
 
 
 def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
@@ -54,7 +60,7 @@ def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         in_gauntlet = bool(spec.gauntlet) and gauntlets.update_gauntlet_totals(txn, spec.gauntlet, cmd.match)
         # The fence makes the match ID unique even if a work item ID is reused.
         name = f"{cmd.job}@{cmd.fence}"
-        if AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.feature_level >= 2:
+        if AUDITED in spec.params and work.work.startswith(AUDIT) and txn.cluster.supports(MATCH_AUDITS):
             reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
             txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
             return
@@ -74,7 +80,7 @@ def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     elif spec.work_type == "training":
         games_seen = spec.params.get("games_seen", "")
         games = int(games_seen) if games_seen.isdecimal() and len(games_seen) < 18 else totals.games
-        if txn.cluster.feature_level >= 4 and spec.config not in txn.branches.rows:
+        if txn.cluster.supports(ARTIFACT_REMOVAL) and spec.config not in txn.branches.rows:
             # Imported games may have been removed from the total while the training job was running.
             games = min(games, totals.games)
         totals = replace(totals, training_jobs=totals.training_jobs + 1, games_at_training=games)
@@ -86,10 +92,10 @@ def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
 
 def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
     """Count the games in output files that the config already had, for example because a program ignores its seed."""
-    if txn.cluster.feature_level < DEDUPLICATE_GAMES_LEVEL:
+    if not txn.cluster.supports(GAME_DEDUPLICATION):
         return 0
     # Records describe the same games as the job's training data.
-    outputs = (output for output in cmd.outputs if output.kind != RECORDS or txn.cluster.feature_level < 4)
+    outputs = (output for output in cmd.outputs if output.kind != RECORDS or not txn.cluster.supports(GAME_RECORDS))
     files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in outputs)
     # An external worker uploads its files before reporting them, so those artifacts have no job ID.
     new_file_jobs = {"", cmd.job}

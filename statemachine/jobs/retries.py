@@ -7,6 +7,7 @@ from zlib import crc32
 
 from statemachine import stored_texts
 from statemachine.accounting import spending, usage
+from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
@@ -20,12 +21,10 @@ BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
 POISONED = "poisoned"
 #: A work item fails after this many jobs per allowed attempt, even if none of the jobs counted as an attempt.
 GRANTS_PER_ATTEMPT = 20
-#: From this feature level on, the backoff also grows with each requeue that does not count as an attempt.
-BLAMELESS_BACKOFF_LEVEL = 2
-#: Number of such requeues before the backoff starts to grow.
+#: Number of requeues that do not count as attempts before the backoff starts to grow with them.
 FREE_REQUEUES = 3
-#: From this feature level on, the first `FREE_KILLS` jobs killed by an external signal do not count as attempts.
-FREE_KILLS_LEVEL, FREE_KILLS = 3, 3
+#: Number of an item's jobs that an external signal can kill before such kills count as attempts.
+FREE_KILLS = 3
 #: Exit codes for SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, which are sent from outside rather than caused by a
 #: crash.
 SIGNAL_EXIT_CODES = frozenset({129, 130, 131, 137, 143})
@@ -83,7 +82,7 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
 
 def _is_free_retry(txn: Txn, work: Work) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
-    if txn.cluster.feature_level < FREE_KILLS_LEVEL:
+    if not txn.cluster.supports(FREE_EXTERNAL_KILLS):
         return False
     jobs = _jobs_since_manual_retry(txn, work)
     return _was_killed_externally(jobs[-1]) and sum(map(_was_killed_externally, jobs)) <= FREE_KILLS
@@ -104,7 +103,7 @@ def _backoff_step(txn: Txn, work: Work, error_class: str, failures: int, was_sto
     """Return the backoff step before the next attempt. Step 0 means no delay, and each step after 1 doubles it."""
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
     unrequested_exit = not was_stop_requested and error_class in ("infrastructure", "preempted", "stopped")
-    if unrequested_exit and txn.cluster.feature_level >= BLAMELESS_BACKOFF_LEVEL:
+    if unrequested_exit and txn.cluster.supports(BLAMELESS_BACKOFF):
         step = max(step, work.grants - work.grants_before - failures - FREE_REQUEUES)
     return min(step, 20)
 

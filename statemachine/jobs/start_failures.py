@@ -9,12 +9,11 @@ from __future__ import annotations
 
 from operator import attrgetter
 
+from statemachine.feature_levels import START_FAILURE_RECORDS
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.state import Txn
 
-#: From this feature level on, nodes record the jobs that failed to start on them.
-LEVEL = 5
 #: The second consecutive failure suspends a node for `MIN_SUSPENSION_MS`. Each further failure doubles it.
 MIN_SUSPENSION_MS, MAX_SUSPENSION_MS = 600_000, 3_600_000
 #: One failure is relevant for `MIN_RELEVANCE_MS`, and each further failure quadruples that. It must exceed the interval
@@ -53,7 +52,7 @@ def _unresolved_failures(node: Peer) -> list[StartFailures]:
 
 def record_failed_start(txn: Txn, job: Job, reason: str) -> None:
     """Count a job that its agent did not start against the job's node."""
-    if txn.cluster.feature_level < LEVEL or job.claim:
+    if not txn.cluster.supports(START_FAILURE_RECORDS) or job.claim:
         return
     node = txn.peers.require(job.peer)
     records = {failures.work_type: failures for failures in _unresolved_failures(node)}

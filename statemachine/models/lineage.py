@@ -11,6 +11,7 @@ from collections import Counter
 from msgspec import UNSET
 
 from statemachine.accounting import costs, speeds
+from statemachine.feature_levels import MODEL_LINEAGE, TRAINING_STATES
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation, Model, Source, Window
@@ -18,7 +19,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.work import chains, gang_members, project_versions
 
-LEVEL = 3
 #: Maximum number of source models, and of code versions, listed for a training window.
 MAX_SOURCES = 20
 OTHERS = "others"
@@ -30,7 +30,7 @@ MAX_STEPS = 16
 
 def record_lineage(txn: Txn, digest: str, work: Work, job: Job) -> None:
     """Store the lineage of a model that a job has produced."""
-    if txn.cluster.feature_level >= LEVEL and digest not in txn.derivations.rows:
+    if txn.cluster.supports(MODEL_LINEAGE) and digest not in txn.derivations.rows:
         txn.derivations.put(digest, build_lineage_record(txn.state, work, job, digest))
 
 
@@ -83,7 +83,7 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
 
 
 def _is_state(state: State, file: Artifact) -> bool:
-    return file.kind == TRAINING_STATE and state.cluster.feature_level >= chains.LEVEL
+    return file.kind == TRAINING_STATE and state.cluster.supports(TRAINING_STATES)
 
 
 def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:

@@ -15,9 +15,15 @@ from msgspec.structs import replace
 from statemachine.accounting.usage import config_totals
 from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import (
+    EVENT_DETAILS,
+    MODELS_SHARED_BY_BRANCHES,
+    PROMOTION_OF_REJECTED_MODELS,
+    UNGATED_PROMOTION,
+)
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
-from statemachine.state import EVENT_DETAILS_LEVEL, State, Txn
+from statemachine.state import State, Txn
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
@@ -78,7 +84,9 @@ def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
     a branch that has no champion yet starts from it.
     """
     index = txn.state.index
-    related = txn.cluster.feature_level >= 4 and index.root_config(model.config) == index.root_config(config)
+    related = txn.cluster.supports(MODELS_SHARED_BY_BRANCHES) and index.root_config(model.config) == index.root_config(
+        config
+    )
     if related and config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
         return True
@@ -123,7 +131,7 @@ def _check_promotable_status(txn: Txn, model: Model) -> None:
     if model.status is ModelStatus.FORMER:
         command = f"ringrift-node models rollback {model.config} {model.digest} --reason WHY"
         raise Refused(Code.ILLEGAL_TRANSITION, f"model {name} is a former champion; run `{command}` to restore it")
-    if txn.cluster.feature_level < 2:
+    if not txn.cluster.supports(PROMOTION_OF_REJECTED_MODELS):
         if model.status is ModelStatus.REJECTED:
             raise Refused(
                 Code.ILLEGAL_TRANSITION,
@@ -137,14 +145,14 @@ def _check_promotable_status(txn: Txn, model: Model) -> None:
 
 def _promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
     """Return the extra fields of a promotion event: the reason, and whether the promotion overrules a rejection."""
-    if txn.cluster.feature_level < 2:
+    if not txn.cluster.supports(PROMOTION_OF_REJECTED_MODELS):
         return {}
     return {"reason": cmd.evidence.note, "overruled": model.status if model.status is ModelStatus.REJECTED else ""}
 
 
 def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
     evidence = cmd.evidence
-    if evidence.kind == UNGATED and txn.cluster.feature_level >= 4:
+    if evidence.kind == UNGATED and txn.cluster.supports(UNGATED_PROMOTION):
         config = txn.state.config(cmd.config)
         if config is None or config.gate.promote != "always":
             raise Refused(Code.EVIDENCE, f"{cmd.config} requires a gauntlet, because its gate.promote is not `always`")
@@ -235,7 +243,7 @@ def reject_after_baseline_check(txn: Txn, cmd: RefuseModel) -> bool:
 def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
     model = txn.models.require(digest)
     if model.status is ModelStatus.CANDIDATE:
-        evidence_fields = {"evidence": evidence} if txn.cluster.feature_level >= EVENT_DETAILS_LEVEL else {}
+        evidence_fields = {"evidence": evidence} if txn.cluster.supports(EVENT_DETAILS) else {}
         txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
         event_fields = txn.told(reason=evidence.note, games=str(evidence.games))
         txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)

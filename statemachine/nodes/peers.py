@@ -30,6 +30,13 @@ from statemachine.commands.peers import (
     VouchForPeer,
 )
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import (
+    CLONE_REJECTION,
+    DEAD_NODE_RETENTION,
+    DRAIN_START_TIMES,
+    IDLE_GPU_REPORTS,
+    SORTED_HOLDER_REMOVAL,
+)
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.jobs import gangs, quarantine
 from statemachine.jobs import lifecycle as job_lifecycle
@@ -42,13 +49,8 @@ from statemachine.types import GpuDrain
 MAX_GPU_DRAINS = 64
 #: How long an ephemeral node stays listed after it has left or died.
 EPHEMERAL_RETENTION_MS = 300_000
-#: From this feature level on, the removal of a node does not depend on the order of the artifact rows, which can
-#: differ between replicas that loaded a snapshot of release 0.4.0.
-SORTED_REMOVAL_LEVEL = 5
-#: From this feature level on, only an operator removes a dead node with the last copy of a model or a training state.
-#: The removal would make training continue without that file, although the node's disk may be intact.
-RETAINED_NODES_LEVEL = 5
-#: How often such a node is checked again.
+#: How often a dead node with the last copy of a model or a training state is checked again. Removing the node would
+#: make training continue without that file, although the node's disk may be intact.
 RETAINED_NODE_CHECK_MS = 3_600_000
 
 
@@ -122,7 +124,7 @@ def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
         return
     # Addresses do not identify machines: followers behind NAT all advertise loopback. The reboot of an SSH host is
     # observed by its gateway, so it needs no wait.
-    strict = txn.cluster.feature_level >= 4 and not existing.role == cmd.role == SSH
+    strict = txn.cluster.supports(CLONE_REJECTION) and not existing.role == cmd.role == SSH
     fresh = txn.now_ms - existing.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
     if strict or (fresh and existing.address != cmd.address):
         raise Refused(
@@ -155,7 +157,7 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
             txn.peers.change(beat.peer, programs=beat.programs)
-        if beat.idle_gpus is not None and txn.cluster.feature_level >= 4:
+        if beat.idle_gpus is not None and txn.cluster.supports(IDLE_GPU_REPORTS):
             txn.peers.change(beat.peer, idle_gpus=beat.idle_gpus)
         for progress in beat.progress:
             job_lifecycle.update_job_progress(txn, progress, peer=beat.peer)
@@ -215,7 +217,7 @@ def set_node_draining(txn: Txn, cmd: DrainPeer) -> bool:
         drain_reason=cmd.reason if cmd.drain else "",
         drain_deadline_ms=deadline,
     )
-    if cmd.drain and not node.draining and txn.cluster.feature_level >= 4:
+    if cmd.drain and not node.draining and txn.cluster.supports(DRAIN_START_TIMES):
         txn.peers.change(cmd.peer, drained_at_ms=txn.now_ms)
     if node.draining != cmd.drain:
         txn.emit("PeerDrained" if cmd.drain else "PeerUndrained", cmd.peer, reason=cmd.reason)
@@ -300,7 +302,7 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.ephemeral:
         tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
-    elif txn.cluster.feature_level >= RETAINED_NODES_LEVEL and _may_have_last_trained_file(txn, node):
+    elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_have_last_trained_file(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
@@ -338,6 +340,6 @@ def _list_held_artifacts(txn: Txn, peer: str) -> list[Artifact]:
     digests = txn.state.index.digests_by_holder.get(peer)
     if not digests:
         return []
-    if txn.cluster.feature_level < SORTED_REMOVAL_LEVEL:
+    if not txn.cluster.supports(SORTED_HOLDER_REMOVAL):
         return [artifact for artifact in txn.artifacts.rows.values() if peer in artifact.holders]
     return [txn.artifacts.rows[digest] for digest in sorted(digests)]

@@ -39,6 +39,16 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from statemachine import old_names
+from statemachine.feature_levels import (
+    EXPERIMENT_BRANCHES,
+    MATCH_PLANS,
+    MODEL_LINEAGE,
+    PARAMETER_SEARCHES,
+    POPULATION_TRAINING,
+    PRICE_HISTORY,
+    SPEED_MEASUREMENT,
+    USAGE_ACCOUNTING,
+)
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
@@ -91,9 +101,14 @@ TABLES: dict[str, type[Struct]] = {
 
 #: The feature level of each table that was added after level 1.
 TABLE_LEVELS: dict[str, int] = {
-    **dict.fromkeys(("plans", "searches", "speeds", "usage"), 2),
-    **dict.fromkeys(("derivations", "branches", "populations"), 3),
-    "prices": 4,
+    "plans": MATCH_PLANS,
+    "searches": PARAMETER_SEARCHES,
+    "speeds": SPEED_MEASUREMENT,
+    "usage": USAGE_ACCOUNTING,
+    "derivations": MODEL_LINEAGE,
+    "branches": EXPERIMENT_BRANCHES,
+    "populations": POPULATION_TRAINING,
+    "prices": PRICE_HISTORY,
 }
 
 #: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import CODE_VERSIONS, SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
 HEURISTIC = "heuristic"
@@ -41,4 +41,4 @@ class Artifact(Struct, frozen=True, gc=False):
     #: Holders that served corrupt data. Their copies do not count until they have been verified again.
     doubted: tuple[str, ...] = ()
     #: The code version that produced the file: the digest of an uploaded version, or the commit of a node's own files.
-    version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET
+    version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, SinceLevel
 from statemachine.types import VoterInfo
 
 
@@ -16,7 +16,7 @@ class Cluster(Struct, frozen=True, gc=False):
     clock_ms: int = 0
     clock_term: int = 0
     clock_elapsed_ms: int = 0
-    feature_level: int = 1
+    feature_level: int = BASE_LEVEL
     #: The last fencing token that was issued.
     fence: int = 0
     #: The last sequence number assigned to a row. Sequence numbers record the order of creation.
@@ -28,10 +28,10 @@ class Cluster(Struct, frozen=True, gc=False):
     #: The number of times that operators asked all nodes to check for files to copy.
     syncs: int = 0
     #: The IDs that the cluster had before each restore or recovery, oldest first.
-    earlier_ids: Annotated[tuple[str, ...] | UnsetType, SinceLevel(5)] = UNSET
+    earlier_ids: Annotated[tuple[str, ...] | UnsetType, SinceLevel(EARLIER_CLUSTER_IDS)] = UNSET
     #: By node, the configs that have training states among its orphans. The tuple is empty for a node that has not
     #: reported since a restore or recovery. A node that has reported no such state has no entry.
-    orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(5)] = UNSET
+    orphaned_states: Annotated[dict[str, tuple[str, ...]] | UnsetType, SinceLevel(ORPHAN_ORIGINS)] = UNSET
 
     def supports(self, rule: int) -> bool:
         """Return whether a rule of `statemachine.feature_levels` applies at the cluster's feature level."""

@@ -6,7 +6,13 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    BRANCH_POSITION_COUNTS,
+    EXPERIMENT_BRANCHES,
+    RECORDED_RATINGS,
+    SPENDING_ACCOUNTING,
+    SinceLevel,
+)
 
 
 class Spent(Struct, frozen=True, gc=False):
@@ -31,13 +37,13 @@ class Totals(Struct, frozen=True, gc=False):
     promotions: int = 0
     #: The value of `games` when the last training job completed. Negative for a branch that can train on older games.
     games_at_training: int = 0
-    spent: Annotated[Spent | UnsetType, SinceLevel(3)] = UNSET
+    spent: Annotated[Spent | UnsetType, SinceLevel(SPENDING_ACCOUNTING)] = UNSET
     #: For a branch, the number of games that its parent had trained on when the branch started.
-    games_before: Annotated[int | UnsetType, SinceLevel(3)] = UNSET
+    games_before: Annotated[int | UnsetType, SinceLevel(EXPERIMENT_BRANCHES)] = UNSET
     #: The champion's rating at the leader's last fit. Recorded only for configs that have a `target_elo`.
-    champion_elo: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    champion_elo: Annotated[int | UnsetType, SinceLevel(RECORDED_RATINGS)] = UNSET
     #: For a branch, the number of positions that its parent had when the branch started.
-    positions_before: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    positions_before: Annotated[int | UnsetType, SinceLevel(BRANCH_POSITION_COUNTS)] = UNSET
 
     @property
     def untrained_game_count(self) -> int:

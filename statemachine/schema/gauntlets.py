@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import EXACT_LLR, SinceLevel
 from statemachine.types import Evidence, Tally, TextEnum
 
 
@@ -35,4 +35,4 @@ class Gauntlet(Struct, frozen=True, gc=False):
     finished_at_ms: int = 0
     evidence: Evidence | None = None
     #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
-    exact_llr: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    exact_llr: Annotated[bool | UnsetType, SinceLevel(EXACT_LLR)] = UNSET

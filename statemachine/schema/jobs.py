@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import CODE_VERSIONS, GANGS, SPEED_MEASUREMENT, START_LEASES, SinceLevel
 from statemachine.types import Needs, Output, TextEnum
 
 
@@ -114,15 +114,15 @@ class Job(Struct, frozen=True, gc=False):
     #: Unset and not serialized until the first restart, because most jobs never restart.
     restarts: Restarts | UnsetType = UNSET
     #: The number of games to play, if the item lets the machine's speed determine it.
-    games: Annotated[int | UnsetType, SinceLevel(2)] = UNSET
+    games: Annotated[int | UnsetType, SinceLevel(SPEED_MEASUREMENT)] = UNSET
     #: Number of jobs on this job's GPUs at assignment, including this job. Unset if the GPUs were not shared.
-    sharers: Annotated[int | UnsetType, SinceLevel(2)] = UNSET
+    sharers: Annotated[int | UnsetType, SinceLevel(SPEED_MEASUREMENT)] = UNSET
     #: The digest of the job's code version. Unset if the job runs the node's own files.
-    version: Annotated[str | UnsetType, SinceLevel(3)] = UNSET
+    version: Annotated[str | UnsetType, SinceLevel(CODE_VERSIONS)] = UNSET
     #: Set if the job is a member of a gang.
-    gang: Annotated[Membership | UnsetType, SinceLevel(4)] = UNSET
+    gang: Annotated[Membership | UnsetType, SinceLevel(GANGS)] = UNSET
     #: While `lease_ms` is a start lease, the longer lease that replaces it when the job is renewed or starts; then 0.
-    full_lease_ms: Annotated[int | UnsetType, SinceLevel(5)] = UNSET
+    full_lease_ms: Annotated[int | UnsetType, SinceLevel(START_LEASES)] = UNSET
 
     @property
     def rank(self) -> int:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import MATCH_PLANS, SinceLevel
 from statemachine.types import MatchResult, Tally
 
 
@@ -27,7 +27,7 @@ class Match(Struct, frozen=True, gc=False):
     gauntlet: str = ""
     voided: str = ""
     #: Unset for matches that are not part of a plan.
-    counted: Annotated[InPlan | UnsetType, SinceLevel(2)] = UNSET
+    counted: Annotated[InPlan | UnsetType, SinceLevel(MATCH_PLANS)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):

@@ -6,7 +6,13 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    MODEL_REPRODUCTION,
+    REPEATABLE_GATING,
+    SPENDING_ACCOUNTING,
+    TRAINING_STATES,
+    SinceLevel,
+)
 from statemachine.schema.figures import Spent
 from statemachine.types import Evidence, TextEnum
 
@@ -44,13 +50,13 @@ class Model(Struct, frozen=True, gc=False):
     #: The config's total number of self-play games when the model was created.
     games_seen: int = 0
     #: Unset if no gating match has failed.
-    failed_tests: Annotated[FailedTests | UnsetType, SinceLevel(2)] = UNSET
+    failed_tests: Annotated[FailedTests | UnsetType, SinceLevel(REPEATABLE_GATING)] = UNSET
     #: Whether the model and the files needed to reproduce it are exempt from the retention settings.
-    kept: Annotated[bool | UnsetType, SinceLevel(3)] = UNSET
+    kept: Annotated[bool | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
     #: The config's spending when this model became champion.
-    spent: Annotated[Spent | UnsetType, SinceLevel(3)] = UNSET
+    spent: Annotated[Spent | UnsetType, SinceLevel(SPENDING_ACCOUNTING)] = UNSET
     #: The digest of the training state that the model's training job left.
-    state: Annotated[str | UnsetType, SinceLevel(4)] = UNSET
+    state: Annotated[str | UnsetType, SinceLevel(TRAINING_STATES)] = UNSET
 
 
 class Source(Struct, frozen=True, gc=False):
@@ -105,4 +111,4 @@ class Derivation(Struct, frozen=True, gc=False):
     cost: Cost
     window: Window | None = None
     #: The digest of the training state from which the training job started.
-    state: Annotated[str | UnsetType, SinceLevel(4)] = UNSET
+    state: Annotated[str | UnsetType, SinceLevel(TRAINING_STATES)] = UNSET

@@ -6,7 +6,17 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    DEAD_NODE_RETENTION,
+    DRAIN_START_TIMES,
+    EPHEMERAL_NODES,
+    IDLE_GPU_REPORTS,
+    LOAD_REPORTS,
+    ORPHAN_REGISTRATION,
+    PROGRAM_STATUS,
+    START_FAILURE_RECORDS,
+    SinceLevel,
+)
 from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
 
 #: The role of an SSH host, which has no agent of its own.
@@ -70,22 +80,22 @@ class Peer(Struct, frozen=True, gc=False):
     held_reason: str = ""
     #: The reason that the node gave for leaving. Empty while the node is expected to be running.
     left: str = ""
-    load: Annotated[MachineLoad | UnsetType, SinceLevel(2)] = UNSET
-    programs: Annotated[dict[str, str] | UnsetType, SinceLevel(3)] = UNSET
+    load: Annotated[MachineLoad | UnsetType, SinceLevel(LOAD_REPORTS)] = UNSET
+    programs: Annotated[dict[str, str] | UnsetType, SinceLevel(PROGRAM_STATUS)] = UNSET
     #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
-    idle_gpus: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
+    idle_gpus: Annotated[tuple[str, ...] | UnsetType, SinceLevel(IDLE_GPU_REPORTS)] = UNSET
     #: When the node's latest drain started.
-    drained_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    drained_at_ms: Annotated[int | UnsetType, SinceLevel(DRAIN_START_TIMES)] = UNSET
     #: The number of orphaned files from other clusters, by holder: this node, and the bucket that it audits.
-    orphans: Annotated[dict[str, int] | UnsetType, SinceLevel(4)] = UNSET
+    orphans: Annotated[dict[str, int] | UnsetType, SinceLevel(ORPHAN_REGISTRATION)] = UNSET
     #: Whether the node's disk may disappear at any time. The absence of such a node is not a fault.
-    ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    ephemeral: Annotated[bool | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
     #: When an ephemeral node is removed. It applies only while the node is dead.
-    remove_at_ms: Annotated[int | UnsetType, SinceLevel(4)] = UNSET
+    remove_at_ms: Annotated[int | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET
     #: A dead node is not removed before this time, because it had the last copy of a model or a training state.
-    retained_until_ms: Annotated[int | UnsetType, SinceLevel(5)] = UNSET
+    retained_until_ms: Annotated[int | UnsetType, SinceLevel(DEAD_NODE_RETENTION)] = UNSET
     #: See `jobs.start_failures`.
-    start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(5)] = UNSET
+    start_failures: Annotated[tuple[StartFailures, ...] | UnsetType, SinceLevel(START_FAILURE_RECORDS)] = UNSET
 
     @property
     def may_be_absent(self) -> bool:

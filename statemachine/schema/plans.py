@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.plans import OneSidedSprt, StartPlan
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import EXACT_LLR, PLAN_OPTIONS, SinceLevel
 from statemachine.types import TextEnum
 
 
@@ -40,8 +40,8 @@ class Plan(Struct, frozen=True, gc=False):
     reason: str = ""
     winner: str = ""
     #: Set if the SPRT uses the exact log-likelihood ratio instead of the normal approximation.
-    exact_llr: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    exact_llr: Annotated[bool | UnsetType, SinceLevel(EXACT_LLR)] = UNSET
     #: The hypotheses of a one-sided sequential test. Unset for all other plans.
-    sprt: Annotated[OneSidedSprt | UnsetType, SinceLevel(4)] = UNSET
+    sprt: Annotated[OneSidedSprt | UnsetType, SinceLevel(PLAN_OPTIONS)] = UNSET
     #: The options of each player that has any. Unset if no player has options.
-    options: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(4)] = UNSET
+    options: Annotated[dict[str, dict[str, str]] | UnsetType, SinceLevel(PLAN_OPTIONS)] = UNSET

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.searches import StartSearch
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import SEARCH_CONFIRMATIONS, SinceLevel
 from statemachine.types import TextEnum
 
 
@@ -57,8 +57,8 @@ class Search(Struct, frozen=True, gc=False):
     #: Why the search finished, or the error of the last failed evaluation.
     reason: str = ""
     #: The parameter names, if they replace the names in `spec.space`.
-    names: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
+    names: Annotated[tuple[str, ...] | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
     #: Unset if the best candidate is not evaluated again.
-    confirmation: Annotated[Confirmation | UnsetType, SinceLevel(4)] = UNSET
+    confirmation: Annotated[Confirmation | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
     # Do not add fields: msgpack encodes a map of 16 entries with a different header, so replicas of older releases
     # would appear to diverge.

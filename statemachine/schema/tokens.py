@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import EPHEMERAL_NODES, SinceLevel
 from statemachine.types import Scope
 
 
@@ -29,4 +29,4 @@ class Token(Struct, frozen=True, gc=False):
     ended: str = ""
     ended_at_ms: int = 0
     #: On a join token: it admits only ephemeral nodes. On a node token: its join token may reclaim the node ID.
-    ephemeral: Annotated[bool | UnsetType, SinceLevel(4)] = UNSET
+    ephemeral: Annotated[bool | UnsetType, SinceLevel(EPHEMERAL_NODES)] = UNSET

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import CHAINED_WORK, LARGE_TRAINING_WINDOWS, MODEL_REPRODUCTION, SinceLevel
 from statemachine.types import Take, TextEnum
 
 
@@ -88,13 +88,13 @@ class Work(Struct, frozen=True, gc=False):
     counts: dict[str, int] = {}
     metrics: dict[str, str] = {}
     #: Outputs of other items that become inputs when those items complete. Unset if there are none.
-    takes: Annotated[tuple[Take, ...] | UnsetType, SinceLevel(2)] = UNSET
+    takes: Annotated[tuple[Take, ...] | UnsetType, SinceLevel(CHAINED_WORK)] = UNSET
     #: Files that are retained in addition to the inputs because the item's model is kept. Empty if it is not kept.
-    kept: Annotated[tuple[str, ...] | UnsetType, SinceLevel(3)] = UNSET
+    kept: Annotated[tuple[str, ...] | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
     #: Set if the item reproduces a model.
-    reproduces: Annotated[Reproduces | UnsetType, SinceLevel(3)] = UNSET
+    reproduces: Annotated[Reproduces | UnsetType, SinceLevel(MODEL_REPRODUCTION)] = UNSET
     #: The digests of the games files that the item reads in addition to `spec.inputs`, oldest first. See `work.window`.
-    window: Annotated[tuple[str, ...] | UnsetType, SinceLevel(4)] = UNSET
+    window: Annotated[tuple[str, ...] | UnsetType, SinceLevel(LARGE_TRAINING_WINDOWS)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:

@@ -17,9 +17,9 @@ A setting's name is GROUP or GROUP/KEY. Its value is JSON text, which is validat
     autoscaling        when the leader rents and terminates machines
     rentals            the cost of rented machines, including any not in the inventory; written by the autoscaler
 
-A field that was added after feature level 1 has a default and is annotated with its level:
+A field that was added after feature level 1 has a default and is annotated with the rule that added it:
 
-    restart: Annotated[Restart, Since(2)] = Restart()
+    fill_budget: Annotated[bool, SinceLevel(FILL_BUDGET)] = False
 
 A cluster below that level rejects values that contain the field, just as an older release does. The validation rules
 and defaults of a released field never change, so a wider range or an additional enum value also needs a new field. The
@@ -32,7 +32,19 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    CHECKPOINT_REPLICATION,
+    FILL_BUDGET,
+    GANGS,
+    IDLE_GPU_REPORTS,
+    MACHINE_DETAILS,
+    MACHINE_TYPE_RECORDS,
+    PERIOD_BUDGETS,
+    PILOTS,
+    PRICE_HISTORY,
+    RENTAL_RECORDS,
+    SinceLevel,
+)
 from statemachine.types import Count, Id, Natural, Short, Text
 
 Span = Annotated[int, Meta(ge=1, le=10**12)]
@@ -82,11 +94,11 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     #: An alert is raised if items wait this long while no item of their type is running.
     alarm_after_ms: Span = 300_000
     #: Interval at which a running job's checkpoint is copied to another node. Use 0 to disable copying.
-    checkpoint_ms: Annotated[Natural, SinceLevel(4)] = 300_000
+    checkpoint_ms: Annotated[Natural, SinceLevel(CHECKPOINT_REPLICATION)] = 300_000
     #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
-    gpu_idle_ms: Annotated[Natural, SinceLevel(4)] = 900_000
+    gpu_idle_ms: Annotated[Natural, SinceLevel(IDLE_GPU_REPORTS)] = 900_000
     #: Upper limit of the lease of a job that runs on several nodes. It is raised to three times `heartbeat_ms`.
-    gang_lease_ms: Annotated[Span, SinceLevel(4)] = 120_000
+    gang_lease_ms: Annotated[Span, SinceLevel(GANGS)] = 120_000
 
     def lease_duration_ms(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)
@@ -238,7 +250,7 @@ class Rented(Struct, frozen=True, forbid_unknown_fields=True):
     #: Why the machine is being terminated. Empty while it is still needed.
     ending: Text = ""
     #: The exact hourly price in currency units, if it is not a whole number of cents.
-    price_per_hour: Annotated[Price | UnsetType, SinceLevel(4)] = UNSET
+    price_per_hour: Annotated[Price | UnsetType, SinceLevel(PRICE_HISTORY)] = UNSET
 
 
 class Machine(Struct, frozen=True, forbid_unknown_fields=True):
@@ -253,9 +265,9 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     #: The user to log in as.
     user: Short = ""
     #: SSH jump hosts, in the format of `ssh -J`.
-    jump: Annotated[Short | UnsetType, SinceLevel(3)] = UNSET
+    jump: Annotated[Short | UnsetType, SinceLevel(MACHINE_DETAILS)] = UNSET
     #: The directory on the machine that contains the node's directory. If unset, the default is used.
-    folder: Annotated[Short | UnsetType, SinceLevel(3)] = UNSET
+    folder: Annotated[Short | UnsetType, SinceLevel(MACHINE_DETAILS)] = UNSET
     #: The path of the private key on the operator's machine.
     key_file: Short = ""
     #: The public key that the SSH server must present. If empty, the operator's known_hosts file is used.
@@ -287,9 +299,9 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
     #: Set if the autoscaler launched the machine and may terminate it.
     rented: Rented | None = None
     #: The hourly cost in cents, including electricity. Null if unknown.
-    cents: Annotated[Count | None, SinceLevel(3)] = None
+    cents: Annotated[Count | None, SinceLevel(MACHINE_DETAILS)] = None
     #: The hourly cost in currency units, such as 0.384, instead of `cents`. Whole cents are stored in `cents`.
-    price_per_hour: Annotated[Price | UnsetType, SinceLevel(4)] = UNSET
+    price_per_hour: Annotated[Price | UnsetType, SinceLevel(PRICE_HISTORY)] = UNSET
 
 
 class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
@@ -313,11 +325,11 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     #: Maximum hourly cost of all rented machines combined. If 0, only free machines are launched.
     budget_cents: Natural = 0
     #: Maximum cost in any 24 hours. If null, there is no daily limit.
-    day_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
+    day_budget_cents: Annotated[Natural | None, SinceLevel(PERIOD_BUDGETS)] = None
     #: Maximum cost in any 30 days. If null, there is no monthly limit.
-    month_budget_cents: Annotated[Natural | None, SinceLevel(3)] = None
+    month_budget_cents: Annotated[Natural | None, SinceLevel(PERIOD_BUDGETS)] = None
     #: If true, machines are also launched for self-play until the budgets are used. Requires a daily or monthly budget.
-    fill_budget: Annotated[bool, SinceLevel(4)] = False
+    fill_budget: Annotated[bool, SinceLevel(FILL_BUDGET)] = False
     #: Another machine is rented when the number of pending items per node exceeds this.
     pending_per_node: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
     #: Maximum number of machines launched in one step.
@@ -332,7 +344,7 @@ class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
     down_pause_ms: Span = 300_000
     #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
     #: the maximum staleness of those listings.
-    late_ms: Annotated[Span, SinceLevel(3)] = 300_000
+    late_ms: Annotated[Span, SinceLevel(RENTAL_RECORDS)] = 300_000
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):
@@ -351,9 +363,9 @@ class Rental(Struct, frozen=True, forbid_unknown_fields=True):
     #: Whether the provider no longer lists the machine.
     gone: bool = False
     #: When a pilot last entered the queue of its batch scheduler. 0 for a machine that is not a pilot.
-    queued_ms: Annotated[Natural, SinceLevel(4)] = 0
+    queued_ms: Annotated[Natural, SinceLevel(PILOTS)] = 0
     #: When a pilot was first seen running after `queued_ms`, or 0 while it is queued.
-    started_ms: Annotated[Natural, SinceLevel(4)] = 0
+    started_ms: Annotated[Natural, SinceLevel(PILOTS)] = 0
 
     @property
     def is_queued(self) -> bool:
@@ -436,4 +448,4 @@ class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
     #: For each machine type, the number of most recent machines that failed to join. Unlisted types are still untested.
     failures: dict[Short, Natural] = {}
     #: For each machine type, what its nodes reported and which programs they did not run.
-    types: Annotated[dict[Short, MachineTypeRecord], SinceLevel(5)] = {}
+    types: Annotated[dict[Short, MachineTypeRecord], SinceLevel(MACHINE_TYPE_RECORDS)] = {}

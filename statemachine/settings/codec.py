@@ -7,7 +7,20 @@ import re
 import msgspec
 from msgspec import Struct
 
-from statemachine.feature_levels import NEWEST, minimum_feature_level, struct_type_at_level, without_later_defaults
+from statemachine.feature_levels import (
+    AUTOSCALING,
+    BASE_LEVEL,
+    CODE_VERSIONS,
+    CONTROLLER_SETTING_REMOVAL,
+    FAIR_SHARE_SETTINGS,
+    MACHINE_INVENTORY,
+    NEWEST,
+    PRICE_HISTORY,
+    RENTAL_RECORDS,
+    minimum_feature_level,
+    struct_type_at_level,
+    without_later_defaults,
+)
 from statemachine.settings.cluster import (
     Artifacts,
     Autoscaling,
@@ -42,9 +55,16 @@ GROUPS: dict[str, type[Struct]] = {
     "billing": Billing,
 }
 #: The feature level of each group that was added after level 1.
-GROUP_LEVELS: dict[str, int] = {"machine": 2, "autoscaling": 2, "schedule": 2, "rentals": 3, "project": 3, "billing": 4}
+GROUP_LEVELS: dict[str, int] = {
+    "machine": MACHINE_INVENTORY,
+    "autoscaling": AUTOSCALING,
+    "schedule": FAIR_SHARE_SETTINGS,
+    "rentals": RENTAL_RECORDS,
+    "project": CODE_VERSIONS,
+    "billing": PRICE_HISTORY,
+}
 #: The groups whose settings can be removed, and the feature level that removal requires.
-REMOVAL_LEVELS: dict[str, int] = {"machine": 2, "controller": 4}
+REMOVAL_LEVELS: dict[str, int] = {"machine": MACHINE_INVENTORY, "controller": CONTROLLER_SETTING_REMOVAL}
 #: The groups whose settings are named GROUP/KEY.
 KEYED = frozenset({"config", "template", "host", "controller", "machine", "project"})
 #: Maximum key length in all groups except `machine`, because work item IDs are derived from these keys.
@@ -56,7 +76,7 @@ _BRACKETS = re.compile(r"[][{}]")
 
 def setting_groups_at_level(level: int) -> list[str]:
     """Return the setting groups that exist at a feature level."""
-    return [name for name in GROUPS if GROUP_LEVELS.get(name, 1) <= level]
+    return [name for name in GROUPS if GROUP_LEVELS.get(name, BASE_LEVEL) <= level]
 
 
 def describe_setting_names(level: int) -> str:
@@ -100,7 +120,7 @@ def is_removable(name: str, level: int = NEWEST) -> bool:
 
 def required_feature_level(name: str, value: Struct) -> int:
     """Return the feature level that a cluster needs in order to accept a setting's value."""
-    return max(GROUP_LEVELS.get(name.partition("/")[0], 1), minimum_feature_level(value))
+    return max(GROUP_LEVELS.get(name.partition("/")[0], BASE_LEVEL), minimum_feature_level(value))
 
 
 def canonical_json(name: str, value: str, level: int) -> str:

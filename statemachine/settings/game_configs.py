@@ -6,7 +6,21 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    ADAPTIVE_TRAINING,
+    CHAINED_WORK,
+    EVALUATION_ONLY_CONFIGS,
+    FAIR_SHARE_SETTINGS,
+    MATCH_AUDITS,
+    RATING_GAMES,
+    REGRESSION_CHECKS,
+    SHOW_AND_PLAY_STAGES,
+    SPEED_MEASUREMENT,
+    STAGES_AFTER_TRAINING,
+    TARGET_ELO,
+    UNGATED_PROMOTION,
+    SinceLevel,
+)
 from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params, Priority
 
 
@@ -41,9 +55,9 @@ class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
     #: Self-play is not queued while this many games are waiting to be used for training. Use 0 for no limit.
     ahead_games: Count = 0
     #: The target duration of a job on any machine. If 0, every job plays `games_per_job` games.
-    job_ms: Annotated[Natural, SinceLevel(2)] = 0
+    job_ms: Annotated[Natural, SinceLevel(SPEED_MEASUREMENT)] = 0
     #: Parameters that override those of the stage once the given number of games has been played.
-    params_by_games: Annotated[ParamsByGames, SinceLevel(2)] = {}
+    params_by_games: Annotated[ParamsByGames, SinceLevel(ADAPTIVE_TRAINING)] = {}
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,11 +79,11 @@ class Training(Struct, frozen=True, forbid_unknown_fields=True):
     #: Training is not queued while this many candidate models await a gating decision.
     max_candidates: Annotated[int, Meta(ge=1, le=100)] = 1
     #: Initial growth of the training window, as a percentage of the games beyond `window_games`. Growth slows later.
-    window_growth_percent: Annotated[int, Meta(ge=0, le=100), SinceLevel(2)] = 0
+    window_growth_percent: Annotated[int, Meta(ge=0, le=100), SinceLevel(ADAPTIVE_TRAINING)] = 0
     #: Optimizer steps per 1,000 new games, which overrides the stage's `steps` parameter. Use 0 to keep that parameter.
-    steps_per_thousand_games: Annotated[int, Meta(ge=0, le=10**9), SinceLevel(2)] = 0
+    steps_per_thousand_games: Annotated[int, Meta(ge=0, le=10**9), SinceLevel(ADAPTIVE_TRAINING)] = 0
     #: Parameters that override those of the stage once the given number of games has been played.
-    params_by_games: Annotated[ParamsByGames, SinceLevel(2)] = {}
+    params_by_games: Annotated[ParamsByGames, SinceLevel(ADAPTIVE_TRAINING)] = {}
 
 
 class Gate(Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,14 +113,14 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     harness: NamePart = "policy-only"
     #: Number of games in a new champion's regression check against its predecessor, which is restored if it is
     #: stronger. Use 0 to disable the check.
-    watch_games: Annotated[Count, SinceLevel(2)] = 400
+    watch_games: Annotated[Count, SinceLevel(REGRESSION_CHECKS)] = 400
     #: Maximum number of rating games per retained champion. If 0, only games against baselines are played.
-    rating_games: Annotated[Count, SinceLevel(2)] = 600
+    rating_games: Annotated[Count, SinceLevel(RATING_GAMES)] = 600
     #: Number of evaluations per 1,000 that are repeated on another node to compare the results.
-    audit_permille: Annotated[int, Meta(ge=0, le=1000), SinceLevel(2)] = 10
+    audit_permille: Annotated[int, Meta(ge=0, le=1000), SinceLevel(MATCH_AUDITS)] = 10
     #: `test` promotes a candidate that wins its gating match. `always` promotes every candidate that can play, without
     #: a gating match; a regression then raises an alert instead of causing a rollback.
-    promote: Annotated[Literal["test", "always"], SinceLevel(4)] = "test"
+    promote: Annotated[Literal["test", "always"], SinceLevel(UNGATED_PROMOTION)] = "test"
 
 
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
@@ -128,21 +142,21 @@ class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
     #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
     #: and the training job, reads the outputs of the previous stage.
-    steps: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(2)] = ()
+    steps: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(CHAINED_WORK)] = ()
     #: A temporary increase of the weight, set by an operator.
-    boost: Annotated[int, Meta(ge=0, le=6), SinceLevel(2)] = 0
+    boost: Annotated[int, Meta(ge=0, le=6), SinceLevel(FAIR_SHARE_SETTINGS)] = 0
     #: Self-play is not queued while the champion's rating is at least this high. Use 0 for no target.
-    target_elo: Annotated[int, Meta(ge=0, le=4_000), SinceLevel(3)] = 0
+    target_elo: Annotated[int, Meta(ge=0, le=4_000), SinceLevel(TARGET_ELO)] = 0
     #: The stage that prints a recorded game for display. Default: the built-in program, for the built-in file format.
-    show: Annotated[Stage | None, SinceLevel(3)] = None
+    show: Annotated[Stage | None, SinceLevel(SHOW_AND_PLAY_STAGES)] = None
     #: The stage that lets users play against a model. Default: the built-in program, for the built-in games.
-    play: Annotated[Stage | None, SinceLevel(3)] = None
+    play: Annotated[Stage | None, SinceLevel(SHOW_AND_PLAY_STAGES)] = None
     #: Stages that follow training, in order. Each reads the outputs of the previous stage, and the last one produces
     #: the model.
-    after_training: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(4)] = ()
+    after_training: Annotated[tuple[Step, ...], Meta(max_length=8), SinceLevel(STAGES_AFTER_TRAINING)] = ()
     #: If true, the config only plays tests and tournaments. `initial`, `selfplay` and `training` are unused, and
     #: `enabled` must be false.
-    evaluation_only: Annotated[bool, SinceLevel(4)] = False
+    evaluation_only: Annotated[bool, SinceLevel(EVALUATION_ONLY_CONFIGS)] = False
 
     @property
     def stages(self) -> dict[str, Stage]:

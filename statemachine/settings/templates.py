@@ -6,7 +6,15 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import (
+    CODE_VERSIONS,
+    DIRECTORY_OUTPUTS,
+    EXTRA_OUTPUT_COUNTS,
+    SEAT_COUNTS,
+    TRAINING_STATES,
+    TREE_EXCLUSIONS,
+    SinceLevel,
+)
 from statemachine.types import Id, Natural, Needs, Params, Short, Text
 
 
@@ -32,13 +40,13 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
     #: If true, a partial file from a program that was stopped early is kept.
     partial: bool = False
     #: Additional counts for the same file, mapping a name to a counting method. They may be zero, as for draws.
-    counts: Annotated[dict[Short, Short], Meta(max_length=16), SinceLevel(2)] = {}
+    counts: Annotated[dict[Short, Short], Meta(max_length=16), SinceLevel(EXTRA_OUTPUT_COUNTS)] = {}
     #: The location of a game's moves, used to count duplicate games once: a JSON Lines key, or TABLE:GAME:MOVE in
     #: SQLite.
-    distinct: Annotated[Short, SinceLevel(2)] = ""
+    distinct: Annotated[Short, SinceLevel(EXTRA_OUTPUT_COUNTS)] = ""
     #: If true, `glob` matches directories instead of files. Each directory is stored as one artifact, and is unpacked
     #: for the jobs that read it. In `ringrift.toml`, `dir = "net"` is short for `glob = "net", directory = true`.
-    directory: Annotated[bool, SinceLevel(4)] = False
+    directory: Annotated[bool, SinceLevel(DIRECTORY_OUTPUTS)] = False
 
 
 class Restart(Struct, frozen=True, forbid_unknown_fields=True):
@@ -88,9 +96,9 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     #: A directory on the node. Each job gets its own copy of it at {tree}.
     tree: Text = ""
     #: Patterns of paths to exclude from the copy, relative to the tree, such as data/*.db.
-    leave_out: Annotated[tuple[Short, ...], Meta(max_length=64), SinceLevel(2)] = ()
+    leave_out: Annotated[tuple[Short, ...], Meta(max_length=64), SinceLevel(TREE_EXCLUSIONS)] = ()
     #: The project (setting project/NAME) whose selected code version is used instead of a directory on the node.
-    project: Annotated[Short, SinceLevel(3)] = ""
+    project: Annotated[Short, SinceLevel(CODE_VERSIONS)] = ""
     #: If true, HOME, TMPDIR and the XDG directories are inside the job's directory.
     private: bool = False
     #: Output kinds that the job must produce. If one is missing, the job fails even with exit code 0.
@@ -122,7 +130,7 @@ class Template(Struct, frozen=True, forbid_unknown_fields=True):
     restart: Restart | None = None
     #: For an evaluation that reports only wins, losses and draws: the number of seats that participant_a has in each
     #: game. `both` means one seat in half of the games and all but one seat in the other half. Null if unknown.
-    seats_a: Annotated[Annotated[int, Meta(ge=1, le=7)] | Literal["both"] | None, SinceLevel(3)] = None
+    seats_a: Annotated[Annotated[int, Meta(ge=1, le=7)] | Literal["both"] | None, SinceLevel(SEAT_COUNTS)] = None
     #: If true, `{state}` is a directory that is stored when the job succeeds and given to the config's next training
     #: job. In `ringrift.toml`, using `{state}` sets this field.
-    state: Annotated[bool, SinceLevel(4)] = False
+    state: Annotated[bool, SinceLevel(TRAINING_STATES)] = False

@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 from statemachine.accounting import speeds
 from statemachine.commands.work import ClaimWork, PlaceWork
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State, Txn
@@ -26,9 +27,6 @@ CLAIM_SCAN = 512
 WORKER_ACTIVE_MS = 600_000
 #: Maximum number of external workers whose most recent claim is remembered.
 MAX_TRACKED_WORKERS = 1024
-#: From this feature level on, an agent's job has a start lease, which is no longer than `timing.start_within_ms`. A
-#: silent node may have started its job, so only a shorter lease makes it safe to requeue the item that early.
-START_LEASE_LEVEL = 5
 #: Minimum length of a shortened lease, in heartbeat intervals, so that one missed heartbeat does not end it.
 MIN_LEASE_HEARTBEATS = 3
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -202,7 +200,8 @@ def create_fenced_job(
         # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.
         lease_ms = min(lease_ms, max(timing.gang_lease_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms))
     full_lease_ms: int | UnsetType = UNSET
-    if not claim and txn.cluster.feature_level >= START_LEASE_LEVEL:
+    if not claim and txn.cluster.supports(START_LEASES):
+        # A silent node may have started its job, so only a short lease makes it safe to requeue the item early.
         start_lease_ms = max(timing.start_within_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms)
         if start_lease_ms < lease_ms:
             lease_ms, full_lease_ms = start_lease_ms, lease_ms

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from string import ascii_letters, digits
 from typing import Protocol, TypeVar
 
+from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, NEWEST, STAGES_AFTER_TRAINING
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -38,11 +39,11 @@ class NamedOutput(Protocol):
 T = TypeVar("T", bound=NamedOutput)
 
 
-def select_outputs(take: Take, outputs: Sequence[T], level: int = LEVEL) -> dict[str, T]:
+def select_outputs(take: Take, outputs: Sequence[T], level: int = NEWEST) -> dict[str, T]:
     """Return the outputs that a `Take` selects, by input name. Several are numbered, as in `data-0000-train.json`."""
     passed_on = [output for output in outputs if output.kind != TRAINING_STATE or take.output == TRAINING_STATE]
-    if level < LEVEL or not take.output.startswith(ALL):
-        candidates = outputs if level < LEVEL else passed_on
+    if level < MULTIPLE_OUTPUT_INPUTS or not take.output.startswith(ALL):
+        candidates = outputs if level < MULTIPLE_OUTPUT_INPUTS else passed_on
         matching = [output for output in candidates if take.output in ("", output.path, output.kind)]
         return {take.name: matching[0]} if matching else {}
     matching = [output for output in passed_on if take.output.removeprefix(ALL) in ("", output.kind)]
@@ -58,7 +59,7 @@ def _numbered_name(prefix: str, number: int, path: str) -> str:
 
 def is_taken_input(take: Take, name: str, level: int) -> bool:
     """Return whether an input with this name comes from the `Take`."""
-    if level < LEVEL or not take.output.startswith(ALL):
+    if level < MULTIPLE_OUTPUT_INPUTS or not take.output.startswith(ALL):
         return name == take.name
     prefix = take.name[: MAX_NAME_CHARS // 2]
     number, dash, _ = name.removeprefix(prefix).partition("-")
@@ -67,12 +68,12 @@ def is_taken_input(take: Take, name: str, level: int) -> bool:
 
 def is_continued(state: State, work: Work) -> bool:
     """Return whether a later stage turns an item's outputs into the model."""
-    return state.cluster.feature_level >= LEVEL and NEXT_ITEM in work.spec.params
+    return NEXT_ITEM in work.spec.params and state.cluster.supports(STAGES_AFTER_TRAINING)
 
 
 def training_item(state: State, work: Work) -> Work:
     """Return the training item that a stage after training follows. Any other item is returned unchanged."""
-    if state.cluster.feature_level < LEVEL:
+    if not state.cluster.supports(STAGES_AFTER_TRAINING):
         return work
     return state.work.get(work.spec.params.get(TRAINING_ITEM, ""), work)
 

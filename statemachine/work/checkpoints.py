@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from zlib import crc32
 
+from statemachine.feature_levels import CHECKPOINT_REPLICATION
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -22,7 +23,7 @@ from statemachine.types import Output
 KIND = "checkpoint"
 #: From this feature level on, checkpoints are replicated while their job is running.
 REPLICATION_LEVEL = 4
-#: Number of checkpoints that a work item keeps from `REPLICATION_LEVEL` on.
+#: Number of checkpoints that a work item keeps if the cluster supports `CHECKPOINT_REPLICATION`.
 RETAINED_CHECKPOINTS = 2
 
 
@@ -80,7 +81,7 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
 
 def prune_checkpoints(txn: Txn, artifact: Artifact) -> None:
     """Delete the checkpoints that a new or newly copied checkpoint makes unnecessary."""
-    if txn.cluster.feature_level < REPLICATION_LEVEL or not is_deletable_checkpoint(txn.state, artifact):
+    if not txn.cluster.supports(CHECKPOINT_REPLICATION) or not is_deletable_checkpoint(txn.state, artifact):
         return
     retained = retained_checkpoints(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
     replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:RETAINED_CHECKPOINTS]
@@ -99,7 +100,7 @@ def delete_item_checkpoints(txn: Txn, work: Work) -> None:
 
 def _listed_checkpoints(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
     """Yield the checkpoints listed by a work item's jobs, newest first, including deleted checkpoints."""
-    per_job = None if state.cluster.feature_level >= REPLICATION_LEVEL else 1
+    per_job = None if state.cluster.supports(CHECKPOINT_REPLICATION) else 1
     jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))
     for job in filter(None, jobs):
         outputs = {output.digest: output for output in job.outputs if output.kind == KIND}

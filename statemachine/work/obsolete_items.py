@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import OBSOLETE_ITEM_CHECKS
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.window import all_item_inputs
-
-#: From this feature level on, an obsolete item cannot be retried, and an item with a deleted input is not requeued.
-LEVEL = 5
 
 
 def missing_input_error(state: State, item: Work) -> str:
@@ -17,7 +15,7 @@ def missing_input_error(state: State, item: Work) -> str:
 
     An item without a template is exempt, because the external worker that claims it may have its own copy of the file.
     """
-    if state.cluster.feature_level < LEVEL or not item.spec.template:
+    if not state.cluster.supports(OBSOLETE_ITEM_CHECKS) or not item.spec.template:
         return ""
     for file in all_item_inputs(state.artifacts, item):
         if file.digest not in state.artifacts:
@@ -27,7 +25,7 @@ def missing_input_error(state: State, item: Work) -> str:
 
 def refuse_obsolete_retry(state: State, item: Work) -> None:
     """Refuse to retry an item that could not run, whose result would be ignored, or that would undo later training."""
-    if state.cluster.feature_level >= LEVEL and (problem := _describe_retry_problem(state, item)):
+    if state.cluster.supports(OBSOLETE_ITEM_CHECKS) and (problem := _describe_retry_problem(state, item)):
         raise Refused(Code.CONFLICT, f"cannot retry work item {item.work!r}: {problem}")
 
 

@@ -17,9 +17,10 @@ from msgspec.structs import replace
 from statemachine import stored_texts
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, RetryWork
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENCIES
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
-from statemachine.state import DEPENDENTS_LEVEL, Txn
+from statemachine.state import Txn
 from statemachine.types import Input, Take, is_valid_id
 from statemachine.work import chains, checkpoints, gang_members, obsolete_items
 from statemachine.work import window as work_window
@@ -153,7 +154,7 @@ def add_dependency_outputs(txn: Txn, item: Work) -> str:
                 txn, producer=take.work, output=take.output or "file", consumer=item.work, paths=output_paths
             )
         inputs = (*inputs, *(Input(name, output.digest) for name, output in matching.items()))
-    if len(inputs) > chains.MAX_INPUTS and level >= chains.LEVEL:
+    if len(inputs) > chains.MAX_INPUTS and txn.cluster.supports(MULTIPLE_OUTPUT_INPUTS):
         return (
             f"work item {item.work!r} would have {len(inputs)} inputs, but the limit is {chains.MAX_INPUTS}; declare "
             "the previous stage's files as one directory"
@@ -175,7 +176,7 @@ def pass_outputs_to_dependents(txn: Txn, producer: str) -> None:
 def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
     """Return the pending work items that depend on the given item."""
     names: Iterable[str] = txn.state.index.dependents.get(dependency, ())
-    if txn.cluster.feature_level >= DEPENDENTS_LEVEL:
+    if txn.cluster.supports(STRICT_DEPENDENCIES):
         # Sort for determinism: a retry moves an item to the end of the index, but snapshots do not preserve that order.
         names = sorted(names, key=lambda name: txn.work.require(name).seq)
     return (item for name in names if (item := txn.work.require(name)).status is _PENDING)
@@ -183,7 +184,7 @@ def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
 
 def cancel_dependents(txn: Txn, item: Work) -> None:
     """Cancel all direct and indirect dependents of a work item that finished without a result."""
-    if txn.cluster.feature_level < DEPENDENTS_LEVEL:
+    if not txn.cluster.supports(STRICT_DEPENDENCIES):
         return
     reason = stored_texts.DEPENDENCY_ENDED.render(txn, dependency=item.work, status=item.status, reason=item.reason)[
         :1024
@@ -197,7 +198,9 @@ def cancel_dependents(txn: Txn, item: Work) -> None:
 
 def check_dependencies(txn: Txn, spec: AddWork) -> None:
     """Refuse a work item if one of its dependencies does not exist or has finished without a result."""
-    for name in spec.depends_on if txn.cluster.feature_level >= DEPENDENTS_LEVEL else ():
+    if not txn.cluster.supports(STRICT_DEPENDENCIES):
+        return
+    for name in spec.depends_on:
         dependency = txn.work.get(name)
         if dependency is None:
             raise Refused(

@@ -11,8 +11,8 @@ from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory
 from executors.agent.context import AgentContext
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
-from statemachine.artifacts.orphans import LEVEL, ORIGIN_LEVEL
 from statemachine.commands.orphans import MAX_REPORTED_CONFIGS, ReportOrphanedStates, ReportOrphans
+from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.state import State
 
@@ -38,7 +38,7 @@ class OrphanHolder(Protocol):
 
 def build_state_report(state: State, node: str, orphans: Iterable[ArtifactMetadata]) -> ReportOrphanedStates | None:
     """Return the command that reports the training states among a node's orphans, or None if the cluster knows them."""
-    if state.cluster.feature_level < ORIGIN_LEVEL or node not in state.peers:
+    if not state.cluster.supports(ORPHAN_ORIGINS) or node not in state.peers:
         return None
     files = (orphan.artifact for orphan in orphans if orphan.artifact is not None)
     configs = sorted({file.config for file in files if file.kind == TRAINING_STATE and file.config})
@@ -81,7 +81,7 @@ class NodeOrphanTracker:
         await self._report_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
         level = await self._cluster.read(lambda state: state.cluster.feature_level)
         # A report ends the wait after a restore, so it must not omit a store or a bucket that could not be listed.
-        if level >= ORIGIN_LEVEL and self._has_listed_all_holders():
+        if level >= ORPHAN_ORIGINS and self._has_listed_all_holders():
             await self._report_states(orphans)
 
     def _has_listed_all_holders(self) -> bool:
@@ -116,7 +116,7 @@ class NodeOrphanTracker:
 
         def is_outdated(state: State) -> bool:
             peer = state.peers.get(self._context.peer)
-            return state.cluster.feature_level >= LEVEL and peer is not None and (peer.orphans or {}) != counts
+            return state.cluster.supports(ORPHAN_REGISTRATION) and peer is not None and (peer.orphans or {}) != counts
 
         if await self._cluster.read(is_outdated):
             await self._context.propose([ReportOrphans(self._context.peer, counts)])

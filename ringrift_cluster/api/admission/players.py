@@ -20,7 +20,6 @@ from itertools import islice
 from executors.engines import player_options, version_players
 from executors.engines.names import BASELINES, parse_engine
 from executors.engines.version_players import BUILD, GIT, version_prefix
-from executors.jobs.templates import LATER_LEVEL
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.feature_levels import level_required_message
@@ -29,6 +28,7 @@ from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.models import Derivation
 from statemachine.settings.game_configs import GameConfig
@@ -115,9 +115,9 @@ class PlayerNameResolver:
                 return name
             player_inputs.require_received(self._state, config, player_inputs.VERSION, name, "its code version")
             raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
-        if (level := self._state.cluster.feature_level) < LATER_LEVEL:
+        if (level := self._state.cluster.feature_level) < AUTOMATIC_PLACEHOLDERS:
             # An older node would not build the version, and might play the template's default in its place.
-            raise Problem(Code.INVALID, f"the player {name!r} {level_required_message(LATER_LEVEL, level)}")
+            raise Problem(Code.INVALID, f"the player {name!r} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}")
         if name == CURRENT:
             return version_players.build_player_name(str(version_for_new_job(self._state, template, self._key)))
         try:

@@ -20,6 +20,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
 from statemachine.replica import Consistency
 from statemachine.state import State
 from statemachine.types import Input, Take
@@ -181,7 +182,7 @@ def template_error(state: State, command: AddWork) -> str:
         )
     if later := templates.later_placeholders(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
-        return f"{subject} {level_required_message(templates.LATER_LEVEL, level)}"
+        return f"{subject} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}"
     return work_defaults.unsupported_engine_reason(state, name, command.params)
 
 

@@ -14,8 +14,9 @@ from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.bill import JobCharge, job_charge, node_bill
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
-from statemachine.accounting import costs, prices
+from statemachine.accounting import costs
 from statemachine.evaluation.elo import best_ranking_per_model, config_results
+from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.models import Cost
 from statemachine.state import State
 
@@ -89,7 +90,7 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
         idle=costs.sum_costs(node.idle for node in nodes),
         nodes=nodes,
         configs=_sum_by_config(rows),
-        historical_prices=level >= prices.LEVEL,
+        historical_prices=level >= PRICE_HISTORY,
         at_ms=end_ms,
     )
 

@@ -27,10 +27,11 @@ from ringrift_cluster.protocol.events import Choice, EventQuery
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
+from statemachine.feature_levels import EVENT_DETAILS
 from statemachine.replica import Read, ReplicaError, ReplicaStatus
 from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
-from statemachine.state import EVENT_DETAILS_LEVEL, State
+from statemachine.state import State
 
 dump_router = APIRouter(tags=["state"], route_class=ApiRoute)
 
@@ -163,8 +164,8 @@ def read_first_event_page(state: State, query: EventQuery, choice: Choice, since
     Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
     query filters on.
     """
-    if choice.needs_subject and state.cluster.feature_level < EVENT_DETAILS_LEVEL:
-        requirement = level_required_message(EVENT_DETAILS_LEVEL, state.cluster.feature_level)
+    if choice.needs_subject and not state.cluster.supports(EVENT_DETAILS):
+        requirement = level_required_message(EVENT_DETAILS, state.cluster.feature_level)
         raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
     requested_configs(state, query.config)
     if since:

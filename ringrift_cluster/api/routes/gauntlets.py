@@ -36,8 +36,8 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.errors import Code
 from statemachine.evaluation import sprt
 from statemachine.evaluation.abtests import estimate_elo_difference
-from statemachine.evaluation.gauntlets import EXACT_LLR_LEVEL
 from statemachine.evaluation.samples import ScoreSample
+from statemachine.feature_levels import EXACT_LLR, REPEATABLE_GATING
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import Match
 from statemachine.state import State
@@ -80,9 +80,9 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
     opponent = roster.find(body.opponent) if body.opponent else f"{champion}@{gate.harness}" if champion else ""
     if not opponent:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
-    mode_games = EXACT_CAP_GAMES if state.cluster.feature_level >= EXACT_LLR_LEVEL else CAP_GAMES
+    mode_games = EXACT_CAP_GAMES if state.cluster.supports(EXACT_LLR) else CAP_GAMES
     max_games = body.cap_games or mode_games[body.mode]
-    if state.cluster.feature_level < 2:
+    if not state.cluster.supports(REPEATABLE_GATING):
         # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
         max_games = max(max_games, gate.floor_games)
     test = build_gating_match_command(gate, name, body.config, model, opponent, max_games)
@@ -160,9 +160,9 @@ async def cancel(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
 
     def build_command(state: State) -> ConcludeGauntlet:
         gauntlet, level = _find_gauntlet(state, body.gauntlet_id), state.cluster.feature_level
-        if level < 2:
+        if level < REPEATABLE_GATING:
             # Below feature level 2, an abandoned match rejects its candidate.
-            raise Problem(Code.INVALID, f"cancelling a gauntlet {level_required_message(2, level)}")
+            raise Problem(Code.INVALID, f"cancelling a gauntlet {level_required_message(REPEATABLE_GATING, level)}")
         note = f"cancelled: {body.reason}" if body.reason else "cancelled"
         return conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
 

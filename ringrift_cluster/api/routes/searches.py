@@ -38,13 +38,13 @@ from ringrift_cluster.protocol.searches import (
     SearchStart,
     SearchState,
 )
-from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
 from statemachine.experiments.searches import FAILED, confirmation_count, evaluation_name, parameters_by_name
+from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
 from statemachine.types import Dimension, NamePart
@@ -100,7 +100,7 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     if confirmations is msgspec.UNSET:
         level = await read_state(call, lambda state: state.cluster.feature_level)
         # The A/B test that follows a heuristic search already measures the best weights with new games.
-        confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= FEATURE_LEVELS[StartSearch2] else 0
+        confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
     return await commit_command(call, _with_options(command, confirmations))
 
 
@@ -124,8 +124,8 @@ def _heuristic_tuning_setup(
     config, level = state.config(body.key), state.cluster.feature_level
     if config is None:
         raise unknown_config_error(body.key, state.configs())
-    if level < heuristics.LEVEL:
-        message = f"tuning the weights of a heuristic {level_required_message(heuristics.LEVEL, level)}"
+    if level < HEURISTIC_PLAYERS:
+        message = f"tuning the weights of a heuristic {level_required_message(HEURISTIC_PLAYERS, level)}"
         raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
     space = space or heuristic_weights.search_space(template.argv if template else ())

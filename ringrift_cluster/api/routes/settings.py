@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemov
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.feature_levels import as_known_at, first_unsupported_field
+from statemachine.feature_levels import BASE_LEVEL, as_known_at, first_unsupported_field
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -86,7 +86,10 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
     view = setting_view(setting, level) if setting else default_setting_view(name, level)
     if view is None:
         group = name.partition("/")[0]
-        if group in settings_codec.GROUPS and (required_level := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
+        if (
+            group in settings_codec.GROUPS
+            and (required_level := settings_codec.GROUP_LEVELS.get(group, BASE_LEVEL)) > level
+        ):
             raise Problem(Code.NOT_FOUND, f"the setting {name} {level_required_message(required_level, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent

@@ -34,8 +34,8 @@ from ringrift_cluster.protocol.status import (
 )
 from statemachine import queries
 from statemachine.alarms import orphans
-from statemachine.artifacts.orphans import LEVEL as ORPHANS_LEVEL
 from statemachine.errors import Code
+from statemachine.feature_levels import ORPHAN_REGISTRATION
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
@@ -180,8 +180,8 @@ def build_status(
         # The agent task never exits, so report its latest reconciliation pass as the last run.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
     storage = services.files.storage()
-    if storage is not None and storage.orphans and overview.cluster.feature_level < ORPHANS_LEVEL:
-        # Below `ORPHANS_LEVEL`, the cluster state has no orphan counts, so a node can report only its own orphans.
+    if storage is not None and storage.orphans and not overview.cluster.supports(ORPHAN_REGISTRATION):
+        # The cluster state has no orphan counts, so a node can report only its own orphans.
         alarms = (*alarms, orphans.build_orphan_alarm(storage.orphans))
     scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_loop_healthy(loops[SELFPLAY_CONTROLLER])
     return build_response(

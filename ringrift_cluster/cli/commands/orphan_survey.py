@@ -10,16 +10,15 @@ from msgspec.structs import asdict, replace
 
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from ringrift_cluster.client import Client, ClientError
-from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.orphans import Origin, RegisterOrphan, RegisterOrphan2
+from statemachine.feature_levels import NEWEST, ORPHAN_ORIGINS
 from statemachine.schema.artifacts import RECOVERED, STORE, TRAINING_STATE, Artifact
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH, PeerStatus
 
 #: The order in which a model passes through its statuses between two promotions.
 _LIFECYCLE = (ModelStatus.CANDIDATE, ModelStatus.REJECTED, ModelStatus.CHAMPION, ModelStatus.FORMER)
-#: From this feature level on, `register` restores training states and the origins of files.
-ORIGIN_LEVEL = FEATURE_LEVELS[RegisterOrphan2]
+ORIGIN_LEVEL = ORPHAN_ORIGINS
 
 
 class OrphanedFile(Struct, frozen=True):
@@ -117,13 +116,13 @@ def _age_sort_key(file: OrphanedFile) -> tuple[int, int, str]:
     return (artifact.seq if artifact else 0, file.modified_ms, file.digest)
 
 
-def select_files_to_register(files: Iterable[OrphanedFile], level: int = ORIGIN_LEVEL) -> list[OrphanedFile]:
+def select_files_to_register(files: Iterable[OrphanedFile], level: int = NEWEST) -> list[OrphanedFile]:
     """Return the files that `register` selects by default in a cluster at feature level `level`, oldest first."""
-    kinds = ("model", "games", TRAINING_STATE) if level >= ORIGIN_LEVEL else ("model", "games")
+    kinds = ("model", "games", TRAINING_STATE) if level >= ORPHAN_ORIGINS else ("model", "games")
     return sorted((file for file in files if file.kind in kinds and file.config), key=_age_sort_key)
 
 
-def build_registration_commands(files: Sequence[OrphanedFile], level: int = ORIGIN_LEVEL) -> list[RegisterOrphan]:
+def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWEST) -> list[RegisterOrphan]:
     """Build the commands for files with metadata. Only the latest champion of each config keeps that status."""
     commands = []
     digests = {file.digest for file in files}
@@ -148,7 +147,7 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = ORIG
             command = replace(command, status=model.status, generation=model.generation, kept=bool(model.kept))
             if model.status is ModelStatus.CHAMPION:
                 champions[file.config] = max(champions.get(file.config, (0, "")), (model.promoted_at_ms, file.digest))
-        if level >= ORIGIN_LEVEL:
+        if level >= ORPHAN_ORIGINS:
             command = RegisterOrphan2(**asdict(command), origin=_build_origin(artifact, file.metadata, digests))
         commands.append(command)
     return [

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from executors.jobs.templates import seed_for_work
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork
+from statemachine.feature_levels import MATCH_AUDITS
 from statemachine.indexes.matches import AUDIT
 from statemachine.jobs.results import AUDITED
 from statemachine.schema.matches import Match
@@ -32,7 +33,7 @@ MAX_PEERS = 64
 
 def queue_audits(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
-    if state.cluster.feature_level < 2:
+    if not state.cluster.supports(MATCH_AUDITS):
         return []
     latest = islice(reversed(state.matches.values()), MAX_RECENT_MATCHES)
     return [command for match in latest if (command := _build_audit_item(state, match)) is not None]

@@ -15,6 +15,7 @@ from ringrift_cluster.controllers.work_items import numbered_items
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.validations import CALIBRATION_PREFIX
+from statemachine.feature_levels import SEAT_COUNTS
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -48,7 +49,7 @@ def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None
     """Return the calibration of a gating match, or None if the match does not need calibration."""
     template_name = config.gate.stage.template
     template = state.template(template_name)
-    seats_known = state.cluster.feature_level < 3 or template is None or template.seats_a is not None
+    seats_known = not state.cluster.supports(SEAT_COUNTS) or template is None or template.seats_a is not None
     in_groups = len(test.histogram) > 3
     if seats_known or in_groups or not test.tally:
         return None

@@ -29,11 +29,12 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
+from statemachine.feature_levels import STRICT_DEPENDENCIES
 from statemachine.models.registry import failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
-from statemachine.state import DEPENDENTS_LEVEL, State
+from statemachine.state import State
 from statemachine.tallies import total_games
 from statemachine.types import Evidence
 
@@ -145,7 +146,7 @@ def _next_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, p
             successors[predecessor.work] = item
     room = concurrency.jobs_within_limit(config, ready_items, games_in_flight, groups)
     dependencies: list[tuple[str, ...]] = [()] * min(room, concurrency.free_queue_places(ready_items))
-    if state.cluster.feature_level >= DEPENDENTS_LEVEL:
+    if state.cluster.supports(STRICT_DEPENDENCIES):
         running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
         # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
         queue_places = state.limits.pending_per_class // 2 - len(successors)

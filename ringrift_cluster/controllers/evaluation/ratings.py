@@ -36,6 +36,7 @@ from statemachine.evaluation.elo import (
     promotion_match_results,
     without_promoting_games,
 )
+from statemachine.feature_levels import RATING_GAMES
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import Branch
 from statemachine.schema.matches import pair_key
@@ -86,7 +87,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
 def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next rating games between two champions, or a champion and a baseline, one work item at a time."""
     unique = f"rating/{key}"
-    if state.cluster.feature_level < 2 or not config.gate.rating_games or unique in state.index.unique:
+    if not state.cluster.supports(RATING_GAMES) or not config.gate.rating_games or unique in state.index.unique:
         return []
     pair = _next_player_pair(state, key, config)
     if pair is None:

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from statemachine.commands import Command
 from statemachine.commands.models import RecordRating
-from statemachine.evaluation.elo import RECORDED_RATING_LEVEL, anchored_rating, config_results, recorded_rating
+from statemachine.evaluation.elo import anchored_rating, config_results, recorded_rating
+from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
@@ -26,7 +27,7 @@ class RatingFitInput(NamedTuple):
 
 def collect_rating_inputs(state: State) -> list[RatingFitInput]:
     """Collect the match results of every config that has a target and a champion."""
-    if state.cluster.feature_level < RECORDED_RATING_LEVEL:
+    if not state.cluster.supports(RECORDED_RATINGS):
         return []
     return [
         RatingFitInput(champion, config_results(state, key), recorded_rating(state, key))

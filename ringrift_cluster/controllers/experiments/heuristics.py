@@ -12,6 +12,7 @@ from statemachine.commands import Command
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
 from statemachine.experiments import heuristics
+from statemachine.feature_levels import HEURISTIC_PLAYERS
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.plans import PlanStatus
 from statemachine.settings.game_configs import GameConfig
@@ -24,7 +25,7 @@ CANDIDATE = "candidate"
 
 def start_weight_tests(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
-    if state.cluster.feature_level < heuristics.LEVEL:
+    if not state.cluster.supports(HEURISTIC_PLAYERS):
         return []
     return [command for key, config in state.configs().items() for command in _start_weights_match(state, key, config)]
 

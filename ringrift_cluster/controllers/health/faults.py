@@ -8,6 +8,7 @@ from itertools import islice
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
+from statemachine.feature_levels import FAIR_QUARANTINE
 from statemachine.jobs import hung_jobs, quarantine
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.schema.peers import Peer
@@ -47,7 +48,7 @@ def release_quarantined_nodes(state: State) -> list[Command]:
     If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From
     feature level 2, the state machine itself never quarantines more than half of a hardware class.
     """
-    if state.cluster.feature_level >= quarantine.COMPARE_ALL_LEVEL:
+    if state.cluster.supports(FAIR_QUARANTINE):
         return []
     kinds: dict[str, list[Peer]] = defaultdict(list)
     for peer in state.peers.values():

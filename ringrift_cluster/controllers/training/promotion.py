@@ -26,6 +26,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, failed_tests_of, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
@@ -87,7 +88,7 @@ def _regression_check_name(state: State, key: str) -> str:
 def untested_candidates(state: State, key: str) -> list[str]:
     """Return a config's candidate models that have not had a gating match yet, oldest first."""
     waiting = [digest for digest in queries.candidate_digests(state, key) if not failed_tests_of(state.models[digest])]
-    if state.cluster.feature_level < 2 or not waiting:
+    if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
     undecided = _inconclusive_gating_matches(state, key)
     return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
@@ -134,7 +135,7 @@ def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Comm
         return [PromoteModel(config=key, model=usable[0], previous=champion, evidence=evidence)]
     if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
         return [_build_gating_match(state, key, config, untested[0], champion)]
-    undecided = _inconclusive_gating_matches(state, key) if state.cluster.feature_level >= 2 else {}
+    undecided = _inconclusive_gating_matches(state, key) if state.cluster.supports(REPEATABLE_GATING) else {}
     for digest in reversed(validated):
         test = undecided.get(digest)
         if test is not None and is_available(state, digest):
@@ -184,7 +185,7 @@ def _template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
 
 def _is_match_outdated(state: State, test: Gauntlet, champion: str) -> bool:
     """Return whether the champion or its harness has changed since a gating match started."""
-    if state.cluster.feature_level < 2 or participant_model_digest(test.spec.opponent) == champion:
+    if not state.cluster.supports(REPEATABLE_GATING) or participant_model_digest(test.spec.opponent) == champion:
         return True
     model = state.models.get(champion)
     return model is None or model.promoted_at_ms > test.started_at_ms

@@ -25,6 +25,7 @@ from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
 from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.models.regressions import review_ungated_champions
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -36,7 +37,7 @@ from statemachine.tallies import wins_draws_losses
 
 def check_champion_regressions(state: State) -> list[Command]:
     """Play each new champion against its predecessor, and roll back if the predecessor is stronger."""
-    if state.cluster.feature_level < 2:
+    if not state.cluster.supports(REGRESSION_CHECKS):
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():

@@ -20,6 +20,7 @@ from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -117,7 +118,7 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     # User-submitted items count only while they run, because a pending one may never be scheduled.
     running = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
     queue_depth = running + (group.made - len(lost) if group else 0)
-    auto_sized = selfplay.job_ms and state.cluster.feature_level >= speeds.LEVEL
+    auto_sized = selfplay.job_ms and state.cluster.supports(SPEED_MEASUREMENT)
     missing = min(target - queue_depth, state.limits.pending_per_class - pending)
     totals = state.totals.get(key)
     params = scheduled_params_at(selfplay.params_by_games, totals.champion_game_count if totals else 0)

@@ -39,9 +39,10 @@ from ringrift_cluster.controllers.work_items import (
 )
 from statemachine import queries
 from statemachine.artifacts.removals import training_with_preprocessing
-from statemachine.commands import FEATURE_LEVELS, Command
+from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
+from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.models.training_states import (
     find_awaited_orphans,
     find_reason_to_wait,
@@ -164,7 +165,7 @@ def _items_after_training(state: State, config: GameConfig, training: AddWork) -
 def _takes_from(state: State, previous: AddWork, stage: Stage) -> list[Take]:
     """Return the outputs of the previous item that a stage reads. Below feature level 4, that is the first one."""
     template, producer = state.template(stage.template), state.template(previous.template)
-    if template is None or producer is None or state.cluster.feature_level < chains.LEVEL:
+    if template is None or producer is None or not state.cluster.supports(MULTIPLE_OUTPUT_INPUTS):
         return [Take(stage_inputs.DATA, previous.work)]
     return stage_inputs.upstream_takes(template, stage.params, previous.work, producer)
 
@@ -181,7 +182,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     files = select_training_window(state, item.config, games, there=True)
     if not files:
         return None
-    if len(files) > MAX_FILES and state.cluster.feature_level >= FEATURE_LEVELS[AddWork3]:
+    if len(files) > MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
         return AddWork3(**structs.asdict(item), window_games=games)
     inputs = name_window_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
     return structs.replace(item, inputs=(*inputs, *item.inputs))

@@ -33,6 +33,7 @@ from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.validations import failed_validation, validation_items
+from statemachine.feature_levels import BASELINE_CHECKS
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -85,13 +86,17 @@ def validation_failure(state: State, key: str, config: GameConfig, digest: str) 
 
 def may_be_first(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
-    return state.cluster.feature_level < 2 or (
+    return not state.cluster.supports(BASELINE_CHECKS) or (
         is_available(state, digest) and failed_validation(state, key, digest) is None
     )
 
 
 def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
-    if state.cluster.feature_level < 2 or not config.gate.baselines or not state.controller("validation").enabled:
+    if (
+        not state.cluster.supports(BASELINE_CHECKS)
+        or not config.gate.baselines
+        or not state.controller("validation").enabled
+    ):
         return BaselineCheckResult("")
     champion = queries.champion_digest(state, key)
     if not champion and state.models[digest].work:

@@ -18,6 +18,7 @@ from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts.replication import PlannedCopy
+from statemachine.feature_levels import CHECKPOINT_REPLICATION
 from statemachine.replica import ReplicaError
 from statemachine.work import checkpoints
 
@@ -61,7 +62,7 @@ class CheckpointReplicator:
     @property
     def _interval_s(self) -> float:
         """The checkpoint interval in seconds, or 0 if replication is disabled."""
-        enabled = self._context.feature_level >= checkpoints.REPLICATION_LEVEL and not self._runner.job.rank
+        enabled = self._context.feature_level >= CHECKPOINT_REPLICATION and not self._runner.job.rank
         return self._context.timing.checkpoint_ms / 1000 if enabled else 0.0
 
     async def run(self) -> None:

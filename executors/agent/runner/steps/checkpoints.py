@@ -16,11 +16,11 @@ from executors.storage.fetch import FetchFailed
 from statemachine import queries
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
 from statemachine.errors import Done
+from statemachine.feature_levels import CHECKPOINT_REPLICATION
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 from statemachine.work import checkpoints
-from statemachine.work.checkpoints import REPLICATION_LEVEL
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ async def save_checkpoint(runner: JobContext) -> None:
             await context.run_in_disk_pool(checkpoint.unpack, fetched, "")
             await context.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
         await _reject_truncated_checkpoint(runner)
-        packed = await context.run_in_disk_pool(checkpoint.pack, links=context.feature_level >= REPLICATION_LEVEL)
+        packed = await context.run_in_disk_pool(checkpoint.pack, links=context.feature_level >= CHECKPOINT_REPLICATION)
     except JobPreparationCancelled:
         return
     except (BadCheckpoint, OSError) as error:
@@ -129,7 +129,7 @@ async def report_not_saved(runner: JobContext, error: str) -> None:
 
 async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool) -> None:
     """Report a checkpoint problem as a cluster event, if the feature level supports it."""
-    if runner.context.feature_level >= REPLICATION_LEVEL:
+    if runner.context.feature_level >= CHECKPOINT_REPLICATION:
         # The text may contain file names that are not valid UTF-8.
         printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
         await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))

@@ -8,7 +8,6 @@ from typing import NoReturn
 import msgspec
 from msgspec.structs import replace
 
-from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.reconcile import LocalJobPhase
 from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
@@ -20,7 +19,7 @@ from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
-from statemachine.feature_levels import without_later_defaults
+from statemachine.feature_levels import PROGRAM_STATUS, without_later_defaults
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 
@@ -57,7 +56,7 @@ async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
 
 def _handle_not_installed(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
     """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
-    if runner.context.feature_level < PROGRAM_STATUS_LEVEL:
+    if runner.context.feature_level < PROGRAM_STATUS:
         raise JobStartError("user", str(error)) from error
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 

@@ -13,7 +13,6 @@ from typing import IO, cast
 from msgspec import structs
 
 from executors.agent.artifacts.durable_copies import stage_outputs
-from executors.agent.node_programs import PROGRAM_STATUS_LEVEL
 from executors.agent.runner.steps.gang import without_result_rules
 from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome
@@ -28,6 +27,7 @@ from executors.storage.store import BlobStore
 from executors.storage.upload import UploadFailed
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob
+from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.schema.jobs import Job
@@ -90,7 +90,7 @@ async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
 async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
     if end.success is not None:
         context, commit = runner.context, runner.folder.commit
-        if commit and not runner.job.version and context.feature_level >= PROGRAM_STATUS_LEVEL:
+        if commit and not runner.job.version and context.feature_level >= CODE_VERSIONS:
             other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
