@@ -33,9 +33,9 @@ def describe_live_gang(state: State, first_job: Job) -> str:
         )
     if late := [member for member in members if member.gang and not member.gang.ready]:
         build = describe_build(state, late[0])
-        return f"{text}, which waits at the start barrier for {_format_name_list(map(_describe_gang_member, late))}" + (
-            f" ({build})" if build else ""
-        )
+        text += f", which waits at the start barrier for {_format_name_list(map(_describe_gang_member, late))}"
+        if build:
+            text += f" ({build})"
     return text
 
 
@@ -83,4 +83,7 @@ def _describe_gang_member(member: Job) -> str:
 
 def _format_name_list(names: Iterable[str]) -> str:
     listed = list(names)
-    return ", ".join(listed[:MAX_NAMED]) + (f" and {len(listed) - MAX_NAMED} more" if len(listed) > MAX_NAMED else "")
+    text = ", ".join(listed[:MAX_NAMED])
+    if len(listed) > MAX_NAMED:
+        text += f" and {len(listed) - MAX_NAMED} more"
+    return text

@@ -6,6 +6,7 @@ assigns a job to the node.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, partial
@@ -118,9 +119,9 @@ class SchedulingExplainer:
             return None
         first_item = queries.pending_work_items(self._state, limit=1)[0]
         explanation = self.explain_item(first_item)
-        return (
-            replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}") if explanation.reasons else None
-        )
+        if not explanation.reasons:
+            return None
+        return replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}")
 
     def is_behind_urgent_work(self, item: Work) -> bool:
         """Check whether a pending item is delayed only by more urgent work.
@@ -267,9 +268,9 @@ class SchedulingExplainer:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
-        obstacle = placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked) or Obstacle(
-            "sharing", text
-        )
+        obstacle = placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked)
+        if obstacle is None:
+            obstacle = Obstacle("sharing", text)
         if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
             return _append_remedy(obstacle, "a job on that node must finish first")
         if obstacle.code == "gpu" and peer.gpu_drains:
@@ -328,13 +329,9 @@ class SchedulingExplainer:
         obstacle = obstacle or self._find_cluster_wide_obstacle()
         if obstacle is not None:
             return _build_explanation(peer.status, obstacle.detail, [obstacle])
-        assignments = self._next_scheduling_pass.given.items()
-        starting = (
-            (work, part) for work, allocation in assignments if not allocation.jobs for part in allocation.parts
-        )
-        starting_item = next((work for work, part in starting if part.peer.peer == name), "")
-        if starting_item:
-            return Why(peer.status, f"{starting_item} is about to start on {name}")
+        for work, allocation in self._next_scheduling_pass.given.items():
+            if not allocation.jobs and any(part.peer.peer == name for part in allocation.parts):
+                return Why(peer.status, f"{work} is about to start on {name}")
         count = len(self._live_node_jobs(name))
         activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
         if name in self._next_assignments:
@@ -348,11 +345,13 @@ class SchedulingExplainer:
         if not waiting:
             text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
-            idle_reasons = test_limits + [
-                Obstacle("no_work", f"{key}: {explain_idle_stage(state, key, one, 'selfplay')}") for key, one in configs
-            ]
-            text += "" if idle_reasons else "; run `ringrift-node pipeline` to see the next step of each config"
-            return _build_explanation(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
+            idle_reasons = test_limits
+            for key, config in configs:
+                idle_reasons.append(Obstacle("no_work", f"{key}: {explain_idle_stage(state, key, config, 'selfplay')}"))
+            if not idle_reasons:
+                text += "; run `ringrift-node pipeline` to see the next step of each config"
+                idle_reasons.append(Obstacle("no_work", text))
+            return _build_explanation(peer.status, text, idle_reasons)
         obstacles = test_limits
         for item in waiting:
             obstacle = self._find_item_obstacle(item)
@@ -365,7 +364,8 @@ class SchedulingExplainer:
     def _pick_pending_item_per_queue(self) -> Iterator[Work]:
         """Yield one item from each queue: the first that is waiting only for a node, or otherwise the queue's head."""
         work = self._state.work
-        for _, _, group in _sample_evenly([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
+        groups = [group for _, _, group in self._state.index.groups() if len(group.queue)]
+        for group in _sample_evenly(groups):
             items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
             yield next((item for item in items if self._find_item_obstacle(item) is None), items[0])
 
@@ -397,7 +397,8 @@ def _format_reason(reason: Reason) -> str:
 
 def _sample_evenly(values: Sequence[T]) -> Iterable[T]:
     """Return all the values, or an evenly spaced sample if there are more than `MAX_SAMPLE_SIZE`."""
-    return islice(values, 0, None, -(-len(values) // MAX_SAMPLE_SIZE) or 1)
+    step = max(math.ceil(len(values) / MAX_SAMPLE_SIZE), 1)
+    return islice(values, 0, None, step)
 
 
 def healthy_node_copy(peer: Peer) -> Peer:
@@ -410,12 +411,12 @@ def healthy_node_copy(peer: Peer) -> Peer:
 
 def _describe_unreached_hosts(state: State, needs: Needs) -> list[str]:
     """Describe each SSH host that could run an item but that its gateway has never reached."""
-    return [
-        f"gateway {setting.gateway} has never reached SSH host {name} (see the gateway's node log)"
-        for name, setting in state.hosts().items()
-        if setting.enabled
-        and name not in state.peers
-        and (name in needs.peers or not needs.peers)
-        and {SSH, *setting.labels}.issuperset(needs.labels)
-        and (needs.peers or SSH in needs.labels)
-    ]
+    messages = []
+    for name, setting in state.hosts().items():
+        if not setting.enabled or name in state.peers:
+            continue
+        # An SSH host runs only the items that request it, by name or through the SSH label.
+        is_requested = name in needs.peers if needs.peers else SSH in needs.labels
+        if is_requested and {SSH, *setting.labels}.issuperset(needs.labels):
+            messages.append(f"gateway {setting.gateway} has never reached SSH host {name} (see the gateway's node log)")
+    return messages

@@ -52,7 +52,10 @@ class HistoryRecorder:
             ready = ready or self._replica.status().ready
             if ready:
                 await self.note()
-            await asyncio.sleep(MINUTE_S - self._wall_ms() / 1000 % MINUTE_S if ready else READY_POLL_INTERVAL_S)
+                seconds_into_minute = self._wall_ms() / 1000 % MINUTE_S
+                await asyncio.sleep(MINUTE_S - seconds_into_minute)
+            else:
+                await asyncio.sleep(READY_POLL_INTERVAL_S)
 
     async def note(self) -> None:
         """Record the current metrics. Skip this minute if the cluster state is unavailable or the disk is full."""

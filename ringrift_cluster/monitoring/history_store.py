@@ -168,12 +168,12 @@ class HistoryStore:
 def _counter_value_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
     """Return the value of an increasing counter at `minute`, or None if it increased during a gap in the data."""
     query = "SELECT minute, value FROM points WHERE series = ? AND minute"
-    sample_min, before = db.execute(f"{query} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone() or (
-        0,
-        0.0,
-    )
-    _, after = db.execute(f"{query} > ? ORDER BY minute LIMIT 1", (series, minute)).fetchone() or (0, None)
-    return before if minute - sample_min <= REWRITE_INTERVAL_MIN or before == after else None
+    previous_sample = db.execute(f"{query} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone()
+    next_sample = db.execute(f"{query} > ? ORDER BY minute LIMIT 1", (series, minute)).fetchone()
+    sample_min, before = previous_sample or (0, 0.0)
+    _, after = next_sample or (0, None)
+    is_recent = minute - sample_min <= REWRITE_INTERVAL_MIN
+    return before if is_recent or before == after else None
 
 
 def mean_per_interval(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:

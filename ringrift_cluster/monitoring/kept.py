@@ -33,9 +33,11 @@ class TtlCache(Generic[T]):
     def lookup(self, state: State, key: str) -> T | None:
         """Return the cached result for the key, or None if it is missing or has expired."""
         extra_nodes = len(state.peers) - MAX_UNCACHED_NODES
-        ttl_ms = self._ttl_factor * (BASE_TTL_MS + TTL_PER_NODE_MS * extra_nodes) if extra_nodes > 0 else 0
-        cached = self._entries.get(key)
-        return cached[1] if cached is not None and 0 <= state.now_ms - cached[0] < ttl_ms else None
+        if extra_nodes <= 0 or key not in self._entries:
+            return None
+        computed_at_ms, result = self._entries[key]
+        ttl_ms = self._ttl_factor * (BASE_TTL_MS + TTL_PER_NODE_MS * extra_nodes)
+        return result if 0 <= state.now_ms - computed_at_ms < ttl_ms else None
 
     def store(self, at_ms: int, key: str, result: T) -> T:
         """Cache and return a result that was computed at the cluster time `at_ms`."""

@@ -28,8 +28,10 @@ def late_work_alerts(state: State) -> tuple[Alarm, ...]:
 
 def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
     """Yield an alert for job templates whose source tree, program or project version is not on any node."""
+    if not state.index.lacking:
+        return
     unrunnable = []
-    for name in state.templates() if state.index.lacking else ():
+    for name in state.templates():
         if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
             obstacles = [
@@ -114,6 +116,10 @@ def _build_stalled_work_alarm(state: State, item: Work, count: int, reasons: Sch
     work_type, waited_ms = item.spec.work_type, state.now_ms - item.ready_at_ms
     subject = "items are" if count > 1 else "item is"
     text = f"{count} {work_type} {subject} pending and none is running; the longest wait is {waited_ms // 60_000} min"
-    explanation = reasons.explain_item(item) if reasons else None
-    details, wait_reasons = (f"; {item.work}: {explanation.sentence}", explanation.reasons) if explanation else ("", ())
-    return Alarm.of("stalled", count, text, details, work_type=work_type, waited_ms=waited_ms, reasons=wait_reasons)
+    if reasons is None:
+        return Alarm.of("stalled", count, text, "", work_type=work_type, waited_ms=waited_ms, reasons=())
+    explanation = reasons.explain_item(item)
+    details = f"; {item.work}: {explanation.sentence}"
+    return Alarm.of(
+        "stalled", count, text, details, work_type=work_type, waited_ms=waited_ms, reasons=explanation.reasons
+    )

@@ -48,14 +48,15 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
     rows = []
     total = allocated = running = unreachable = 0
     for peer in peers:
-        rows.append(row := build_node_row(state, peer))
+        row = build_node_row(state, peer)
+        rows.append(row)
         if row.state != "left" and (row.gpus or not has_gpus):
             total += row.capacity
             allocated += row.allocated
-            running += _allocated_capacity(
-                peer, [job for job in _active_jobs(state, peer) if job.actual is Actual.RUNNING]
-            )
-            unreachable += row.capacity if row.state == "unreachable" else 0
+            running_jobs = [job for job in _active_jobs(state, peer) if job.actual is Actual.RUNNING]
+            running += _allocated_capacity(peer, running_jobs)
+            if row.state == "unreachable":
+                unreachable += row.capacity
     alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
     with_address = (peer for peer in sorted(alive, key=lambda peer: peer.peer not in voters) if peer.address)
     machines = inventory.fleet(state).machines
@@ -136,7 +137,11 @@ def _classify_node_state(peer: Peer, capacity: int, allocated: int) -> tuple[Nod
         return "no_capacity", ""
     if peer.facts.not_ready:
         return "unschedulable", peer.facts.not_ready
-    return "busy" if allocated >= capacity else "partly_idle" if allocated else "idle", ""
+    if allocated >= capacity:
+        return "busy", ""
+    if allocated:
+        return "partly_idle", ""
+    return "idle", ""
 
 
 def _mean_gpu_utilization(peers: Sequence[Peer]) -> int | None:

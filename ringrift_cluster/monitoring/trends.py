@@ -55,13 +55,15 @@ def _forecast_disk_and_memory_alarms(recent: Series) -> Iterator[Alarm]:
         ("disk_free", "disk_filling", "free up disk space, or the node will stop accepting jobs"),
         ("memory_free", "memory_filling", "a process on that node may be leaking memory"),
     ):
-        forecasts = {
-            name.split("/", 1)[1].rpartition("/")[0]: (hours, values[-1] or 0)
-            for name, values in recent.items()
-            if name.endswith(f"/{metric}")
-            and (hours := hours_until_zero(values)) is not None
-            and hours <= FORECAST_HORIZON_H
-        }
+        forecasts: dict[str, tuple[float, float]] = {}
+        for name, values in recent.items():
+            if not name.endswith(f"/{metric}"):
+                continue
+            hours = hours_until_zero(values)
+            if hours is not None and hours <= FORECAST_HORIZON_H:
+                # The series is named `node/NODE/METRIC`.
+                node = name.split("/", 1)[1].rpartition("/")[0]
+                forecasts[node] = (hours, values[-1] or 0)
         if forecasts:
             soonest_node = min(forecasts, key=lambda name: forecasts[name][0])
             hours, free_bytes = forecasts[soonest_node]

@@ -86,10 +86,17 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
 
 
 def _is_address_available(bind: str, all_addresses: bool) -> bool:
-    family = socket.AF_UNSPEC if all_addresses else socket.AF_INET6 if ":" in bind else socket.AF_INET
+    if all_addresses:
+        family = socket.AF_UNSPEC
+    elif ":" in bind:
+        family = socket.AF_INET6
+    else:
+        family = socket.AF_INET
     try:
         addresses = socket.getaddrinfo(bind, 0, family, socket.SOCK_STREAM)
-        for address_family, kind, _, _, address in addresses if all_addresses else addresses[:1]:
+        if not all_addresses:
+            addresses = addresses[:1]
+        for address_family, kind, _, _, address in addresses:
             with socket.socket(address_family, kind) as probe:
                 probe.bind(address)
     except OSError as error:

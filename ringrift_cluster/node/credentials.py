@@ -153,7 +153,9 @@ class NodeAuth(httpx.Auth):
 
 def _url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
     """Return the URL's scheme, host and port. If `tls` is true, the scheme is always https."""
-    return "https" if tls else url.scheme, url.host, url.port or (443 if url.scheme == "https" else 80)
+    scheme = "https" if tls else url.scheme
+    default_port = 443 if url.scheme == "https" else 80
+    return scheme, url.host, url.port or default_port
 
 
 def read_own_token(data_dir: Path) -> str | None:

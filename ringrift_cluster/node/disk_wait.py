@@ -43,13 +43,12 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
         loop.add_signal_handler(number, shutdown.on_signal, number)
     tls = NodeTlsContexts(config.tls).http_server if config.tls is not None and not config.tls_transition else None
     parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
+    retry_s = DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
     with handle_sighup(lambda: None):
         async with serve_while_waiting(listener, tls, config.node_id, lambda: message):
             while not shutdown.begun():
                 try:
-                    async with asyncio.timeout(
-                        DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
-                    ):
+                    async with asyncio.timeout(retry_s):
                         await shutdown.wait()
                 except TimeoutError:
                     if await asyncio.to_thread(_is_disk_usable, disk_error):
@@ -59,9 +58,10 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     return shutdown.restarts
 
 
-def _is_disk_usable(trouble: DiskError) -> bool:
+def _is_disk_usable(disk_error: DiskError) -> bool:
+    path = disk_error.path
     try:
-        free = shutil.disk_usage(trouble.path if trouble.path.exists() else trouble.path.parent).free
+        free_bytes = shutil.disk_usage(path if path.exists() else path.parent).free
     except OSError:
         return False
-    return free >= MIN_FREE_BYTES and probe_disk(trouble.path, MIN_FREE_BYTES) is None
+    return free_bytes >= MIN_FREE_BYTES and probe_disk(path, MIN_FREE_BYTES) is None

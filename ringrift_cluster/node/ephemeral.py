@@ -10,7 +10,7 @@ from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.lifecycle import CHECK_INTERVAL_S, NodeShutdown
 
-#: A node starts no job in the last tenth of its time before the handover, but in at most this many seconds.
+#: A node starts no job during the last tenth of its time before the handover. This is the upper limit of that period.
 MAX_CLOSING_S = 600.0
 
 
@@ -24,7 +24,8 @@ def last_job_start_ms(config: NodeConfig, now_s: float) -> int:
     handover_s = handover_start_s(config)
     if handover_s is None:
         return 0
-    return int(1000 * (handover_s - min((handover_s - now_s) / 10, MAX_CLOSING_S)))
+    closing_s = min((handover_s - now_s) / 10, MAX_CLOSING_S)
+    return int(1000 * (handover_s - closing_s))
 
 
 async def watch_lifetime(

@@ -102,12 +102,13 @@ def _load_tls(config: NodeConfig) -> NodeTlsContexts | None:
     except TlsError as error:
         raise SetupError(str(error)) from error
     certificate = tls.facts
-    if certificate is not None and (certificate.node_id != config.node_id or certificate.voter < config.is_voter):
-        subject = (
-            f"{'voter' if certificate.voter else 'node'} {certificate.node_id}"
-            if certificate.node_id
-            else "an unidentified node"
-        )
+    if certificate is None:
+        return tls
+    lacks_voter_role = config.is_voter and not certificate.voter
+    if certificate.node_id != config.node_id or lacks_voter_role:
+        subject = "an unidentified node"
+        if certificate.node_id:
+            subject = f"{'voter' if certificate.voter else 'node'} {certificate.node_id}"
         this_node = f"{'voter' if config.is_voter else 'node'} {config.node_id}"
         raise SetupError(
             f"the certificate {config.tls.cert} was issued for {subject}, but this is {this_node}; issue a"
@@ -450,11 +451,9 @@ class Node:
 
     def _collect_warnings(self, replica: RaftReplica | FollowerReplica) -> tuple[str, ...]:
         tls = self._tls.warning_message if self._tls is not None else ""
-        token_problem = (
-            f"auth_token is the user token {self._auth.owner!r}; use the cluster's root token instead"
-            if self._auth.owner
-            else ""
-        )
+        token_problem = ""
+        if self._auth.owner:
+            token_problem = f"auth_token is the user token {self._auth.owner!r}; use the cluster's root token instead"
         disk = replica.complaints() if isinstance(replica, RaftReplica) else ()
         return (*self.config.complaints, *filter(None, (tls, token_problem)), *disk)
 

@@ -72,9 +72,9 @@ def _read_log_metadata(paths: DataDir) -> dict[str, str]:
 def raft_address(config: NodeConfig) -> str:
     """Return the address at which other voters reach this node's Raft listener."""
     own_entry = next((m for m in config.voters if m.id == config.node_id), None)
-    return (
-        own_entry.raft_address if own_entry is not None else format_host_port(config.advertise_host, config.raft_port)
-    )
+    if own_entry is not None:
+        return own_entry.raft_address
+    return format_host_port(config.advertise_host, config.raft_port)
 
 
 def save_voter_urls(data_dir: Path, urls: Mapping[str, str]) -> None:
@@ -204,7 +204,8 @@ class LearnerReplica:
         state, node = follower.live_state(), self._config.node_id
         voters = state.voters.voters if state is not None and follower.status().ready else ()
         own_entry = next((voter for voter in voters if voter.node == node), None)
-        if own_entry is None or own_entry.log_id == (self.log.log_id if self.log is not None else ""):
+        local_log_id = self.log.log_id if self.log is not None else ""
+        if own_entry is None or own_entry.log_id == local_log_id:
             self._lost_since_s = None
             return False
         if self._lost_since_s is None:

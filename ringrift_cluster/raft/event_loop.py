@@ -288,9 +288,8 @@ class ConsensusThread:
                 f"of {min_free_bytes >> 20} MiB; free up space on that disk"
             )
         if bool(message) != bool(self.low_disk):
-            level, detail = (
-                (logging.ERROR, message) if message else (logging.WARNING, "enough disk space is free again")
-            )
+            level = logging.ERROR if message else logging.WARNING
+            detail = message or "enough disk space is free again"
             log.log(level, "event=disk_full voter=%s detail=%s", self.config.node_id, detail)
         self.low_disk = message
         self.voter.refuse_commands(message or None)

@@ -185,10 +185,10 @@ class Handshake:
         if their_response.reason:
             self._counters.refusals["turned_away"] += 1
             raise HandshakeFailed(their_response.detail)
-        under_tls = writer.get_extra_info("ssl_object") is not None
-        return their_hello.node_id, None if under_tls else self._derive_frame_macs(
-            our_role, their_role, dialer, acceptor
-        )
+        if writer.get_extra_info("ssl_object") is not None:
+            # TLS already authenticates every frame.
+            return their_hello.node_id, None
+        return their_hello.node_id, self._derive_frame_macs(our_role, their_role, dialer, acceptor)
 
     def _derive_frame_macs(
         self, our_role: bytes, their_role: bytes, dialer: bytes, acceptor: bytes
@@ -211,7 +211,10 @@ class Handshake:
         identity = peer_identity(ssl_object)
         if identity != (claimed_id, True):
             self._counters.refusals["wrong_certificate"] += 1
-            subject = f"{'voter' if identity[1] else 'node'} {identity[0]}" if identity else "an unidentified peer"
+            subject = "an unidentified peer"
+            if identity is not None:
+                node_id, is_voter = identity
+                subject = f"voter {node_id}" if is_voter else f"node {node_id}"
             raise HandshakeFailed(
                 f"{claimed_id} presented the certificate of {subject} instead of its own voter certificate"
             )

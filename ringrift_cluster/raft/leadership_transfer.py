@@ -55,8 +55,11 @@ class LeadershipTransfer:
 def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
     """Start a leadership transfer, or ask the leader to start one."""
     transfer, leader, now = voter.transfer, voter.raft.leader_id, voter.clock()
-    if leader is None or leader == target or (target is not None and target not in voter.membership.voters):
-        done(leader if leader is not None and leader == target else None)
+    if leader is None or leader == target:
+        done(leader)
+        return
+    if target is not None and target not in voter.membership.voters:
+        done(None)
         return
     if leader != voter.node_id:
         voter.links.send(leader, TransferLeadership(target or ""))

@@ -344,16 +344,16 @@ class SqliteStore:
             has_valid_types = [type(value) for value in row] == [int, int, int, bytes]
             if not has_valid_types or index < 1 or term < 0:
                 yield None, f"row {index!r} of the journal {self.path} is not a valid log entry"
-                expected_index, previous_crc = (index + 1, 0) if isinstance(index, int) else (expected_index, 0)
+                if isinstance(index, int):
+                    expected_index = index + 1
+                previous_crc = 0
                 continue
             entry = (data, index, term)
             problem = ""
-            if index != expected_index:
-                problem = (
-                    f"the journal {self.path} is missing entries {expected_index} to {index - 1}"
-                    if index > expected_index > 0
-                    else f"the journal {self.path} contains the unexpected entry {index}"
-                )
+            if index > expected_index > 0:
+                problem = f"the journal {self.path} is missing entries {expected_index} to {index - 1}"
+            elif index != expected_index:
+                problem = f"the journal {self.path} contains the unexpected entry {index}"
             elif chained_entry_crc(entry, previous_crc) != stored_crc:
                 problem = f"entry {index} in the journal {self.path} does not match its checksum"
             yield entry, problem

@@ -80,9 +80,8 @@ class Membership:
             # This voter may have voted under the stored voter list, so command-line flags must not change which voters
             # it contains. Only a configuration entry in the log can replace it.
             configured_voters = {v.node: v for v in bootstrap}
-            bootstrap = tuple(
-                configured_voters.get(v.node, v) for v in msgspec.json.decode(stored_voters, type=tuple[VoterInfo, ...])
-            )
+            stored_bootstrap = msgspec.json.decode(stored_voters, type=tuple[VoterInfo, ...])
+            bootstrap = tuple(configured_voters.get(v.node, v) for v in stored_bootstrap)
         self._configurations.begin(() if self.joining else bootstrap, base)
         self._initial_voter_ids = tuple(sorted(v.node for v in bootstrap))
         if bootstrap:
@@ -159,7 +158,9 @@ class Membership:
         """Return whether the configuration record for this node ID refers to this voter's current log."""
         if own_record is None:
             return False
-        return own_record.log_id == self.log_id if own_record.log_id else self._journal.get_metadata("admitted") == "1"
+        if own_record.log_id:
+            return own_record.log_id == self.log_id
+        return self._journal.get_metadata("admitted") == "1"
 
     @property
     def listening(self) -> bool:

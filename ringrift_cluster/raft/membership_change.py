@@ -65,8 +65,11 @@ class MembershipChange:
     def resulting_voters(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
         """Return the voter list with this change applied."""
         new_voter = self.joins or self.moves
-        unchanged_voters = [v for v in voters if v.node not in (self.goes, new_voter.node if new_voter else "")]
-        return tuple(sorted((*unchanged_voters, new_voter) if new_voter else unchanged_voters, key=lambda v: v.node))
+        replaced_node = new_voter.node if new_voter else ""
+        new_voters = [v for v in voters if v.node not in (self.goes, replaced_node)]
+        if new_voter:
+            new_voters.append(new_voter)
+        return tuple(sorted(new_voters, key=lambda v: v.node))
 
 
 @dataclass(slots=True)
@@ -81,8 +84,10 @@ class MembershipChangeState:
 
     def joining_node_address(self) -> dict[str, str]:
         """Return the node ID and Raft address of the node that is catching up, if any."""
-        new_voter = self.running.joins if self.running is not None and not self.running.index else None
-        return {} if new_voter is None else {new_voter.node: new_voter.raft}
+        change = self.running
+        if change is None or change.index or change.joins is None:
+            return {}
+        return {change.joins.node: change.joins.raft}
 
 
 def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
@@ -210,10 +215,8 @@ def _is_configuration_applied(voter: Voter) -> bool:
     if configuration.index > voter.raft.commit:
         return False
     applied_indexes = {**voter.replication.applied_by, voter.node_id: voter.raft.applied}
-    return (
-        sum(1 for name in configuration.names if applied_indexes.get(name, 0) >= configuration.index)
-        >= configuration.quorum
-    )
+    applied_count = sum(1 for name in configuration.names if applied_indexes.get(name, 0) >= configuration.index)
+    return applied_count >= configuration.quorum
 
 
 def advance_change(voter: Voter, now: float) -> None:
@@ -267,12 +270,10 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
                 return
         change.goal, change.since = voter.journal.last_index, now
     if now >= change.deadline:
-        connection_problem = (
-            voter.membership.refused.get(new_voter.node) or "the node is not responding at that address"
-        )
-        detail = (
-            f"the node is at entry {match_index} of {voter.journal.last_index}" if match_index else connection_problem
-        )
+        if match_index:
+            detail = f"the node is at entry {match_index} of {voter.journal.last_index}"
+        else:
+            detail = voter.membership.refused.get(new_voter.node) or "the node is not responding at that address"
         timeout_error = ChangeRefused(
             f"{new_voter.node} (Raft address {new_voter.raft}) did not catch up in time: {detail}; nothing was changed"
         )

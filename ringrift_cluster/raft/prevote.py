@@ -42,7 +42,9 @@ class PreVoteState:
 
 def current_leader(voter: Voter) -> str | None:
     """Return the leader's node ID, or None if there is no leader or this voter has lost contact with it."""
-    return None if voter.election.leader_missed and voter.raft.role != LEADER else voter.raft.leader_id
+    if voter.election.leader_missed and voter.raft.role != LEADER:
+        return None
+    return voter.raft.leader_id
 
 
 def record_leader_contact(voter: Voter) -> None:

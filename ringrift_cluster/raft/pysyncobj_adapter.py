@@ -255,10 +255,8 @@ class SyncObjState:
 
         The replication progress of the remaining peers is preserved.
         """
-        voter_nodes, observer_nodes = (
-            {library_node(name) for name in voters},
-            {library_node(name) for name in observers},
-        )
+        voter_nodes = {library_node(name) for name in voters}
+        observer_nodes = {library_node(name) for name in observers}
         all_nodes = voter_nodes | observer_nodes
         for progress_table in (self.next_index, self.match_index, self.last_response_times):
             for node in [n for n in progress_table if n not in all_nodes]:
@@ -332,7 +330,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         # so a call must stop the voter.
         raise NotImplementedError("pysyncobj unexpectedly applied an entry itself; this voter must stop")
 
-    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - takes the place of the library's
+    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - overrides pysyncobj's method
         """Apply committed entries for at most 20 ms, and leave the rest for the next tick.
 
         pysyncobj's implementation applies all entries in one call, which makes a voter with a large backlog

@@ -265,14 +265,18 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
         voter, entries[matching_count][1], entries[matching_count][2]
     ):
         matching_count += 1
-    previous = (
-        (entries[matching_count - 1][1], entries[matching_count - 1][2])
-        if matching_count
-        else (append.prev_index, append.prev_term)
-    )
+    if matching_count:
+        _, previous_index, previous_term = entries[matching_count - 1]
+    else:
+        previous_index, previous_term = append.prev_index, append.prev_term
     new_entries = entries[matching_count:]
-    matches = log_contains_entry(voter, *previous)
-    conflict_index = previous[0] if not matches else new_entries[0][1] if new_entries else journal.last_index + 1
+    matches = log_contains_entry(voter, previous_index, previous_term)
+    if not matches:
+        conflict_index = previous_index
+    elif new_entries:
+        conflict_index = new_entries[0][1]
+    else:
+        conflict_index = journal.last_index + 1
     if conflict_index <= journal.committed:
         raise LogDiverged(
             f"committed entry {conflict_index} differs between this voter and {peer}, "
@@ -284,16 +288,16 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
         send_append_reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
         return
     if not new_entries:
-        deliver_heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous[0])))
-        send_append_reply(voter, peer, previous[0] + 1, success=True)
+        deliver_heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous_index)))
+        send_append_reply(voter, peer, previous_index + 1, success=True)
         return
     message = {
         "type": "append_entries",
         "term": append.term,
         "commit_index": append.commit,
         "entries": new_entries,
-        "prevLogIdx": previous[0],
-        "prevLogTerm": previous[1],
+        "prevLogIdx": previous_index,
+        "prevLogTerm": previous_term,
     }
     deliver_to_pysyncobj(voter, peer, message)
 

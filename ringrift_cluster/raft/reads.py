@@ -62,10 +62,9 @@ class PendingReads:
                     read.at_least = max(read.at_least, outcome.index)
                 self._waiting.extend(readers)
                 return
-            is_definite_error = isinstance(outcome, NoLeader | Busy | Halted)
-            error = (
-                outcome if is_definite_error else Stale("the leader did not confirm the read in time; retry the read")
-            )
+            error = outcome
+            if not isinstance(outcome, NoLeader | Busy | Halted):
+                error = Stale("the leader did not confirm the read in time; retry the read")
             for read in readers:
                 read.reader(error)
 

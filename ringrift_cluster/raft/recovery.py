@@ -267,7 +267,8 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
     usable_snapshots = [p for p in positions if p[0] <= target_index]
     machine = StateMachine()
     if usable_snapshots:
-        machine = load(paths.snapshots / f"{usable_snapshots[-1][0]}-{usable_snapshots[-1][1]}.snap")[1]
+        snapshot_index, snapshot_term = usable_snapshots[-1]
+        _, machine = load(paths.snapshots / f"{snapshot_index}-{snapshot_term}.snap")
     first = stored.entries[0][1] if stored.entries else 1
     if first > machine.index + 1:
         oldest = positions[0][0] if positions else first

@@ -215,11 +215,8 @@ def compact_if_due(voter: Voter, now: float) -> None:
     )
     # An empty state has no index for the file name, so the request waits for the first entry.
     is_requested = bool(compaction.asked) and index > 0
-    if (
-        ((is_due and new_entry_count > 0) or is_requested)
-        and not compaction.running
-        and now >= compaction.deferred_until
-    ):
+    is_needed = (is_due and new_entry_count > 0) or is_requested
+    if is_needed and not compaction.running and now >= compaction.deferred_until:
         _start_snapshot(voter)
     if now - compaction.pruned_at > PRUNE_INTERVAL_S:
         compaction.pruned_at = now
@@ -318,7 +315,9 @@ def _drop_compacted_entries(voter: Voter, snapshot_index: int) -> None:
     if journal.size_bytes <= limits.fetched_tail_bytes:
         # A voter that is downloading a snapshot also needs the entries that follow that snapshot.
         cutoff = voter.clock() - FETCH_GRACE_S
-        keep_from = min([keep_from, *(index for index, at in voter.compaction.reading.values() if at > cutoff)])
+        for index, read_at in voter.compaction.reading.values():
+            if read_at > cutoff:
+                keep_from = min(keep_from, index)
     if keep_from > journal.first_index:
         journal.drop_entries_before(keep_from)
 

@@ -91,10 +91,13 @@ def contact_age_s(voter: Voter, now: float) -> float:
 def _last_leader_contact_time(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
-    peers, answered_at = voter.membership.others, voter.raft.last_response_times
+    peers, response_times = voter.membership.others, voter.raft.last_response_times
     if not peers:
         return now
-    return sorted((answered_at.get(peer, 0.0) for peer in peers), reverse=True)[voter.membership.quorum - 2]
+    newest_first = sorted((response_times.get(peer, 0.0) for peer in peers), reverse=True)
+    # The leader counts toward the quorum, so it needs responses from one voter fewer.
+    required_peers = voter.membership.quorum - 1
+    return newest_first[required_peers - 1]
 
 
 def voters_heard(voter: Voter, now: float) -> tuple[str, ...]:

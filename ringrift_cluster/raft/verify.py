@@ -75,7 +75,8 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
     if log is None:
         return
     cluster_id = report.cluster_id
-    machine: StateMachine | None = StateMachine() if log.get(1) is not None or not log else None
+    is_log_uncompacted = not log or 1 in log
+    machine: StateMachine | None = StateMachine() if is_log_uncompacted else None
     positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
     for index, term in positions:
         path = paths.snapshots / f"{index}-{term}.snap"

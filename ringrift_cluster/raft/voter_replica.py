@@ -223,15 +223,13 @@ class RaftReplica:
     def complaints(self) -> tuple[str, ...]:
         """Return warnings about a running voter's disk problems and internal state machine errors."""
         machine = self._voter.machine
-        bug = (
-            f"a bug in this release caused changes to be dropped (count: {machine.internal_errors}); please "
-            f"report it; last error: {machine.last_internal_error}"
-        )
-        return tuple(
-            filter(
-                None, (self._thread.low_disk, self._voter.compaction.trouble, bug if machine.internal_errors else "")
+        warnings = [self._thread.low_disk, self._voter.compaction.trouble]
+        if machine.internal_errors:
+            warnings.append(
+                f"a bug in this release caused changes to be dropped (count: {machine.internal_errors}); please "
+                f"report it; last error: {machine.last_internal_error}"
             )
-        )
+        return tuple(warning for warning in warnings if warning)
 
     async def stop(self) -> None:
         """Shut down cleanly: finish the turn, write the remaining changes and close. Leadership is not transferred."""

@@ -135,8 +135,9 @@ class FollowerStateApplier:
         if machine.chain != source.chain:
             self._handle_divergence(machine.index, voter)
         self.applied = max(self.applied, source.through)
-        for removed_voter in sorted(set(self.source.voters if self.source else ()).difference(source.voters)):
-            log.info("event=voter_left voter=%s reason=%s", removed_voter, "removed from the Raft configuration")
+        if self.source is not None:
+            for removed_voter in sorted(set(self.source.voters).difference(source.voters)):
+                log.info("event=voter_left voter=%s reason=%s", removed_voter, "removed from the Raft configuration")
         self.source = source
         if self.applied >= source.commit:
             fresh_at = received.read_at_s - source.contact_age_ms / 1000

@@ -321,7 +321,9 @@ class LogBroadcaster:
             if count and size > protocol.TARGET_BATCH_BYTES:
                 entries = entries[:count]
                 break
-        return entries, *((entries[-1].index, entries[-1].chain) if entries else (index, chain))
+        if not entries:
+            return entries, index, chain
+        return entries, entries[-1].index, entries[-1].chain
 
     def _encode_stream_message(
         self, status: ReplicaStatus, entries: Sequence[AppliedEntry], index: int, chain: bytes

@@ -175,7 +175,9 @@ def _parse_number(text: str | None, name: str, maximum: float) -> float:
 
 
 def _parse_integer(text: str | None, name: str, maximum: int) -> int:
-    value = int(text) if text and len(text) < 20 and text.isascii() and text.isdigit() else -1
+    value = -1
+    if text and len(text) < 20 and text.isascii() and text.isdigit():
+        value = int(text)
     if not 0 <= value <= maximum:
         raise Problem("invalid", f"{name} must be an integer from 0 to {maximum}")
     return value

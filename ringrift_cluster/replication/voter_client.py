@@ -156,11 +156,9 @@ def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> V
 
     Only an expired or revoked token is fatal. After any other error, another voter may accept the request.
     """
-    return (
-        TokenNoLongerValid(problem.detail)
-        if problem.code == "token_over"
-        else VoterFailed(describe_voter_error(voter, status, problem))
-    )
+    if problem.code == "token_over":
+        return TokenNoLongerValid(problem.detail)
+    return VoterFailed(describe_voter_error(voter, status, problem))
 
 
 async def _read_error_response(response: httpx.Response) -> ProblemDocument:

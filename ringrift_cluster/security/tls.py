@@ -221,14 +221,11 @@ class NodeTlsContexts:
             if revocations.is_older_than(self._current.revocations):
                 raise TlsError(f"{revocation_list_path(self.files.ca)} is missing or older than the list in use")
             client = _make_client_context(self.files.ca, self._current)
+            raft_contexts, certificate, server = None, None, None
             if self.files.cert is not None:
-                links, certificate, server = (
-                    self._make_raft_contexts(),
-                    self._read_certificate_info(),
-                    self._make_server_context(),
-                )
-            else:
-                links, certificate, server = None, None, None
+                raft_contexts = self._make_raft_contexts()
+                certificate = self._read_certificate_info()
+                server = self._make_server_context()
         except TlsError as error:
             self._problem = f"{error}; the previously loaded files remain in use"
             if signature != self._rejected_signature:
@@ -238,7 +235,7 @@ class NodeTlsContexts:
         self.http_client.now = client
         if self.http_server is not None and server is not None:
             self.http_server.now = server
-        self._raft_contexts, self.facts = links, certificate
+        self._raft_contexts, self.facts = raft_contexts, certificate
         # Open connections check the new revocations at their next read or write.
         self._current.revocations = revocations
         self._loaded_signature, self._problem = signature, self._describe_revocation_problem()
@@ -293,10 +290,8 @@ class NodeTlsContexts:
         now = dt.datetime.now(dt.UTC)
         try:
             text = cert.read_bytes()
-            certificate, problem = (
-                read_certificate(text, now),
-                certificate_problem(text, self.files.ca.read_bytes(), now),
-            )
+            certificate = read_certificate(text, now)
+            problem = certificate_problem(text, self.files.ca.read_bytes(), now)
         except OSError as error:
             file_error = diagnose_error(cert, error)
             raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
@@ -305,10 +300,10 @@ class NodeTlsContexts:
         if problem:
             raise TlsError(f"the certificate {cert} is invalid: {problem}")
         previous = self.facts
-        if previous is not None and (certificate.node_id, certificate.voter or not previous.voter) != (
-            previous.node_id,
-            True,
-        ):
+        if previous is None:
+            return certificate
+        loses_voter_role = previous.voter and not certificate.voter
+        if certificate.node_id != previous.node_id or loses_voter_role:
             raise TlsError(f"{cert} is for a different node or role than the certificate in use ({previous.node_id})")
         return certificate
 

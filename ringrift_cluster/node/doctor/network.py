@@ -123,7 +123,8 @@ def _diagnose_connection_error(error: BaseException, voter: str) -> tuple[str, s
                 "the connection is refused",
                 f"start {voter}, or check that its bind and port settings match this address",
             )
-        cause = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else cause.__cause__ or cause.__context__
+        chained_error = cause.__cause__ or cause.__context__
+        cause = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else chained_error
     if isinstance(error, httpx.RemoteProtocolError | httpx.ReadError):
         return "it closes the connection", "if the cluster uses TLS, set tls_ca on this node"
     reason = "the request timed out" if isinstance(error, TimeoutError | httpx.TimeoutException) else str(error)

@@ -52,9 +52,10 @@ class Doctor:
     async def run_checks(self, node_id: str) -> DoctorReport:
         """Run all checks for this node or one of its SSH hosts."""
         async with self._lock:
-            checks = await (
-                self._examine_node() if node_id == self._config.node_id else self._examine_ssh_host(node_id)
-            )
+            if node_id == self._config.node_id:
+                checks = await self._examine_node()
+            else:
+                checks = await self._examine_ssh_host(node_id)
         return DoctorReport.of(node_id, checks)
 
     async def _examine_node(self) -> list[DoctorCheck]:
