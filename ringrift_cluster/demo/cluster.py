@@ -53,19 +53,19 @@ class DemoPlan:
         return f"a cluster (voters: {self.voters}, followers: {self.followers}, base port: {self.base_port})"
 
     @property
-    def names(self) -> list[str]:
+    def node_names(self) -> list[str]:
         voters = [f"voter-{n + 1}" for n in range(self.voters)]
         return voters + [f"follower-{n + 1}" for n in range(self.followers)]
 
-    def port(self, name: str) -> int:
-        return self.base_port + PORTS_PER_NODE * self.names.index(name)
+    def node_http_port(self, name: str) -> int:
+        return self.base_port + PORTS_PER_NODE * self.node_names.index(name)
 
     def url(self, name: str) -> str:
-        return f"http://127.0.0.1:{self.port(name)}"
+        return f"http://127.0.0.1:{self.node_http_port(name)}"
 
     @property
-    def cluster(self) -> str:
-        return ",".join(f"{name}=127.0.0.1:{self.port(name)}" for name in self.names[: self.voters])
+    def voter_address_list(self) -> str:
+        return ",".join(f"{name}=127.0.0.1:{self.node_http_port(name)}" for name in self.node_names[: self.voters])
 
 
 @dataclass
@@ -86,14 +86,14 @@ class NodeProcesses:
     cpu_slots: int
     nodes: dict[str, _NodeProcess] = field(default_factory=dict)
     #: Messages about node exits and restarts, oldest first.
-    story: list[str] = field(default_factory=list)
+    restart_messages: list[str] = field(default_factory=list)
 
     def start(self) -> None:
-        for name in self.plan.names:
+        for name in self.plan.node_names:
             self.nodes[name] = _NodeProcess(name)
             self._launch_node(self.nodes[name])
 
-    def restart_dead(self) -> None:
+    def restart_exited_nodes(self) -> None:
         """Restart each node that has exited, once its backoff delay has passed."""
         now = time.monotonic()
         for node in self.nodes.values():
@@ -107,7 +107,7 @@ class NodeProcesses:
                 delay_s = BACKOFF.pause_s(node.consecutive_exits)
                 node.next_start_s = now + delay_s
                 cause = f"signal {-exit_code}" if exit_code < 0 else f"exit code {exit_code}"
-                self.story.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")
+                self.restart_messages.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")
             elif now >= node.next_start_s:
                 self._launch_node(node)
 
@@ -131,7 +131,7 @@ class NodeProcesses:
         Followers are stopped first so that they can still send their final reports to the voters.
         """
         killed = []
-        for names in (self.plan.names[self.plan.voters :], self.plan.names[: self.plan.voters]):
+        for names in (self.plan.node_names[self.plan.voters :], self.plan.node_names[: self.plan.voters]):
             running = [n for n in names if n in self.nodes and self.nodes[n].process is not None]
             for name in running:
                 process = self.nodes[name].process
@@ -159,7 +159,7 @@ class NodeProcesses:
         signalled_pids: set[int] = set()
         for signal_number, timeout_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, kill_timeout_s)):
             deadline = time.monotonic() + timeout_s
-            while processes := self._job_processes():
+            while processes := self._find_job_processes():
                 if targets := [p for p in processes if signal_number == signal.SIGKILL or p.pid not in signalled_pids]:
                     _signal_processes(targets, signal_number)
                 signalled_pids |= {process.pid for process in processes}
@@ -168,7 +168,7 @@ class NodeProcesses:
                 time.sleep(0.05)  # Poll, because wait() only works for child processes.
         return len(signalled_pids)
 
-    def _job_processes(self) -> list[psutil.Process]:
+    def _find_job_processes(self) -> list[psutil.Process]:
         """Return the processes whose environment refers to a job directory of this cluster."""
         data_dir = self.folder.resolve()
         processes = []
@@ -185,12 +185,12 @@ class NodeProcesses:
     def _launch_node(self, node: _NodeProcess) -> None:
         node_dir = self.folder / node.name
         node_dir.mkdir(parents=True, exist_ok=True)
-        is_voter = node.name in self.plan.names[: self.plan.voters]
+        is_voter = node.name in self.plan.node_names[: self.plan.voters]
         command = [
             *(sys.executable, "-m", "ringrift_cluster", "serve"),
-            *("--node-id", node.name, "--cluster", self.plan.cluster),
+            *("--node-id", node.name, "--cluster", self.plan.voter_address_list),
             *("--role", "voter" if is_voter else "follower"),
-            *("--port", str(self.plan.port(node.name)), "--data-dir", str(node_dir)),
+            *("--port", str(self.plan.node_http_port(node.name)), "--data-dir", str(node_dir)),
             *("--cpu-slots", "0" if is_voter else str(self.cpu_slots)),
             *("--progress-every-s", "2", "--stop-jobs", "--exit-with-parent", str(os.getpid())),
         ]
@@ -206,11 +206,11 @@ class NodeProcesses:
             stdout=log,
             stderr=subprocess.STDOUT,
             start_new_session=True,
-            env={**_clean_environment(), "PYTHONUNBUFFERED": "1"},
+            env={**_environment_without_node_settings(), "PYTHONUNBUFFERED": "1"},
         )
 
 
-def _clean_environment() -> dict[str, str]:
+def _environment_without_node_settings() -> dict[str, str]:
     """Return the current environment without node settings, which would belong to another cluster."""
     excluded = {*setting_variable_names(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
     return {name: value for name, value in os.environ.items() if name not in excluded}
@@ -247,7 +247,7 @@ def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoP
         return plan
     if folder.exists() and any(folder.iterdir()):
         raise DemoError(f"{folder} contains files that do not belong to the demo; specify an empty --data-dir")
-    free_plan = next((p for p in _candidate_plans(requested) if not _first_busy_port(p)), None)
+    free_plan = next((p for p in _list_candidate_plans(requested) if not _find_first_busy_port(p)), None)
     if free_plan is None:
         raise DemoError(f"no range of free ports found starting at {requested.base_port}; specify another --base-port")
     folder.mkdir(parents=True, exist_ok=True)
@@ -255,7 +255,7 @@ def load_or_create_plan(folder: Path, requested: DemoPlan, fresh: bool) -> DemoP
     return free_plan
 
 
-def _candidate_plans(requested: DemoPlan) -> Iterator[DemoPlan]:
+def _list_candidate_plans(requested: DemoPlan) -> Iterator[DemoPlan]:
     for step in range(20):
         base = requested.base_port + 100 * step
         if base < 65_000:
@@ -265,7 +265,7 @@ def _candidate_plans(requested: DemoPlan) -> Iterator[DemoPlan]:
 def _wait_for_free_ports(plan: DemoPlan) -> None:
     """Wait up to 10 seconds for a previous run to release the plan's ports, which a resumed cluster must reuse."""
     deadline = time.monotonic() + 10.0
-    while busy_port := _first_busy_port(plan):
+    while busy_port := _find_first_busy_port(plan):
         if time.monotonic() > deadline:
             raise DemoError(
                 f"port {busy_port} is in use, possibly by this demo running in another terminal; stop that process, "
@@ -274,9 +274,9 @@ def _wait_for_free_ports(plan: DemoPlan) -> None:
         time.sleep(0.2)  # Poll, because there is no notification when a port is released.
 
 
-def _first_busy_port(plan: DemoPlan) -> int:
+def _find_first_busy_port(plan: DemoPlan) -> int:
     """Return the first port of the plan that is in use, or 0 if all ports are free."""
-    for port in range(plan.base_port, plan.base_port + PORTS_PER_NODE * len(plan.names)):
+    for port in range(plan.base_port, plan.base_port + PORTS_PER_NODE * len(plan.node_names)):
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:

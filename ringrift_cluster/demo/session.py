@@ -61,7 +61,7 @@ class _RunProgress:
     promotions_before: int | None = None
     promotion_times_s: list[float] = field(default_factory=list)
 
-    def take(self, snapshot: Snapshot) -> None:
+    def record_promotions(self, snapshot: Snapshot) -> None:
         if self.promotions_before is None:
             self.promotions_before = snapshot.promotions
         new_promotions = snapshot.promotions - self.promotions_before
@@ -118,10 +118,10 @@ class _DemoSession:
         reason = ""
         try:
             async with httpx.AsyncClient(timeout=5.0, trust_env=False) as http:
-                self._observer = ClusterObserver([plan.url(name) for name in plan.names], http)
+                self._observer = ClusterObserver([plan.url(name) for name in plan.node_names], http)
                 await self._wait_for_leader()
                 await self._bootstrap(http)
-                api = plan.url(plan.names[0])
+                api = plan.url(plan.node_names[0])
                 self._print(f"open the dashboard at {api} or run: ringrift-node status")
                 if other_cluster_note := why_elsewhere():
                     self._print(other_cluster_note)
@@ -140,7 +140,9 @@ class _DemoSession:
             if orphan_count:
                 self._print(f"terminated job processes left behind by crashed nodes: {orphan_count}")
         self._console.print(
-            view.format_run_summary(self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.story),
+            view.format_run_summary(
+                self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.restart_messages
+            ),
             highlight=False,
             soft_wrap=True,
         )
@@ -158,22 +160,22 @@ class _DemoSession:
     async def _wait_for_leader(self) -> None:
         loop = asyncio.get_running_loop()
         while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S:
-            self._nodes.restart_dead()
-            snapshot = await self._observer.poll(self._snapshot, everything=True)
+            self._nodes.restart_exited_nodes()
+            snapshot = await self._observer.poll_snapshot(self._snapshot, full_refresh=True)
             if snapshot and snapshot.status["leader_id"] and snapshot.status["ready"]:
                 self._snapshot = snapshot
                 return
             await self._sleep_unless_stopped(0.2)
             if self._stop.is_set():
                 raise DemoError("interrupted before the cluster elected a leader")
-        first_node = self._nodes.plan.names[0]
+        first_node = self._nodes.plan.node_names[0]
         log_excerpt = f"last lines of {self._nodes.log_file(first_node)}:\n{self._nodes.log_tail(first_node)}"
         raise DemoError(f"no leader was elected within {STARTUP_TIMEOUT_S:g} s; {log_excerpt}")
 
     async def _bootstrap(self, http: httpx.AsyncClient) -> None:
         """Apply the demo's cluster settings, leaving existing settings unchanged."""
         loop, plan = asyncio.get_running_loop(), self._nodes.plan
-        voters = VoterConnection({name: plan.url(name) for name in plan.names[: plan.voters]}, http)
+        voters = VoterConnection({name: plan.url(name) for name in plan.node_names[: plan.voters]}, http)
         commands = settings_profiles.commands(settings_profiles.Profile.DEMO)
         last_error = "startup timed out or was interrupted before the first attempt"
         while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S and not self._stop.is_set():
@@ -195,17 +197,17 @@ class _DemoSession:
         options = self._options
         loop = asyncio.get_running_loop()
         poll_count = 0
-        with self._live_display() as live:
+        with self._open_live_display() as live:
             while not self._stop.is_set():
-                self._nodes.restart_dead()
-                snapshot = await self._observer.poll(
-                    self._snapshot, everything=poll_count % POLLS_PER_FULL_REFRESH == 0
+                self._nodes.restart_exited_nodes()
+                snapshot = await self._observer.poll_snapshot(
+                    self._snapshot, full_refresh=poll_count % POLLS_PER_FULL_REFRESH == 0
                 )
                 poll_count += 1
                 elapsed = loop.time() - self._progress.started_s
                 if snapshot is not None:
                     self._snapshot = snapshot
-                    self._progress.take(snapshot)
+                    self._progress.record_promotions(snapshot)
                     self._rate.add(snapshot)
                 self._show_progress(live, elapsed, poll_count)
                 promotions = len(self._progress.promotion_times_s)
@@ -231,8 +233,8 @@ class _DemoSession:
         started_s = loop.time()
         deadline = started_s + FINAL_RATING_TIMEOUT_S
         while loop.time() < deadline and not self._stop.is_set():
-            self._nodes.restart_dead()
-            snapshot = await self._observer.poll(self._snapshot, everything=True)
+            self._nodes.restart_exited_nodes()
+            snapshot = await self._observer.poll_snapshot(self._snapshot, full_refresh=True)
             if snapshot is not None:
                 self._snapshot = snapshot
                 pending_evaluations = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
@@ -246,7 +248,7 @@ class _DemoSession:
             await asyncio.wait_for(self._stop.wait(), seconds)
 
     @contextlib.contextmanager
-    def _live_display(self) -> Iterator[Live | None]:
+    def _open_live_display(self) -> Iterator[Live | None]:
         if self._options.headless or not self._console.is_terminal:
             yield None
             return
@@ -256,13 +258,16 @@ class _DemoSession:
     def _show_progress(self, live: Live | None, elapsed: float, poll_count: int) -> None:
         snapshot = self._snapshot
         if live is not None:
-            pids = {name: self._nodes.pid(name) for name in self._nodes.plan.names}
-            live.update(render_screen(snapshot, self._rate.per_second, elapsed, self._nodes.story, pids), refresh=True)
+            pids = {name: self._nodes.pid(name) for name in self._nodes.plan.node_names}
+            live.update(
+                render_screen(snapshot, self._rate.per_second, elapsed, self._nodes.restart_messages, pids),
+                refresh=True,
+            )
         elif poll_count % 10 == 1:
             status = snapshot.status
             self._print(
                 f"{elapsed:6.0f} s  leader {status.get('leader_id')}  term {status.get('term')}  "
-                f"games {snapshot.completed_game_count + snapshot.running_job_games:,} "
+                f"games {snapshot.completed_game_count + snapshot.running_job_game_count:,} "
                 f"({self._rate.per_second:.1f}/s)  "
                 f"promotions {snapshot.promotions}  running "
                 + (", ".join(f"{j['work_type']} {j['config']}" for j in snapshot.jobs) or "nothing")

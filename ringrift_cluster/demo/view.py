@@ -43,7 +43,7 @@ class Snapshot:
         return sum(t["games"] for t in self.status.get("totals", {}).values())
 
     @property
-    def running_job_games(self) -> int:
+    def running_job_game_count(self) -> int:
         """Number of games finished so far by self-play jobs that are still running."""
         return sum(j["counts"].get("games", 0) for j in self.jobs if j["work_type"] == "selfplay")
 
@@ -55,33 +55,35 @@ class ClusterObserver:
         self._urls = list(urls)
         self._http = http
 
-    async def poll(self, previous: Snapshot, *, everything: bool) -> Snapshot | None:
+    async def poll_snapshot(self, previous: Snapshot, *, full_refresh: bool) -> Snapshot | None:
         """Return a new snapshot, or None if no node responds.
 
-        Nodes, models and ratings change slowly, so they are refreshed only if `everything` is true.
+        Nodes, models and ratings change slowly, so they are refreshed only if `full_refresh` is true.
         """
         for _ in range(len(self._urls)):
             url = self._urls[0]
             try:
-                return await self._fetch_snapshot(url, previous, everything)
+                return await self._fetch_snapshot(url, previous, full_refresh)
             except (httpx.HTTPError, KeyError, ValueError):
                 # The node is down or still catching up, so try the next node.
                 self._urls.append(self._urls.pop(0))
         return None
 
-    async def _fetch_snapshot(self, url: str, previous: Snapshot, everything: bool) -> Snapshot:
-        status, jobs = await asyncio.gather(self._get(f"{url}/status"), self._get(f"{url}/jobs?limit=100"))
+    async def _fetch_snapshot(self, url: str, previous: Snapshot, full_refresh: bool) -> Snapshot:
+        status, jobs = await asyncio.gather(
+            self._fetch_json(f"{url}/status"), self._fetch_json(f"{url}/jobs?limit=100")
+        )
         peers, models, rankings = previous.peers, previous.models, previous.rankings
-        if everything or not peers:
+        if full_refresh or not peers:
             responses = await asyncio.gather(
-                self._get(f"{url}/peers?limit=200"),
-                self._get(f"{url}/models?limit=500"),
-                self._get(f"{url}/elo/rankings"),
+                self._fetch_json(f"{url}/peers?limit=200"),
+                self._fetch_json(f"{url}/models?limit=500"),
+                self._fetch_json(f"{url}/elo/rankings"),
             )
             peers, models, rankings = responses[0]["peers"], responses[1]["models"], responses[2]["configs"]
         return Snapshot(status, peers, jobs["active_jobs"], models, rankings, asyncio.get_running_loop().time(), url)
 
-    async def _get(self, url: str) -> Json:
+    async def _fetch_json(self, url: str) -> Json:
         response = await self._http.get(url)
         response.raise_for_status()
         body: Json = response.json()
@@ -202,7 +204,7 @@ class GameRate:
         self._samples: deque[tuple[float, int]] = deque()
 
     def add(self, snapshot: Snapshot) -> None:
-        games = snapshot.completed_game_count + snapshot.running_job_games
+        games = snapshot.completed_game_count + snapshot.running_job_game_count
         max_games = max((g for _, g in self._samples), default=0)
         self._samples.append((snapshot.at_s, max(games, max_games)))
         while snapshot.at_s - self._samples[0][0] > RATE_WINDOW_S:
@@ -221,17 +223,17 @@ def render_screen(
 ) -> Group:
     """Render the complete terminal view."""
     parts: list[RenderableType] = [
-        _headline_panel(snapshot, rate, elapsed_s),
-        _nodes_panel(snapshot, pids),
-        _running_jobs_panel(snapshot),
+        _render_status_panel(snapshot, rate, elapsed_s),
+        _render_nodes_panel(snapshot, pids),
+        _render_running_jobs_panel(snapshot),
     ]
     if snapshot.rankings:
-        parts.append(_ratings_panel(snapshot))
-    parts.append(_footer(snapshot, restart_messages))
+        parts.append(_render_ratings_panel(snapshot))
+    parts.append(_render_footer(snapshot, restart_messages))
     return Group(*parts)
 
 
-def _headline_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
+def _render_status_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
     status = snapshot.status
     if not status:
         return Panel(Text("waiting for a node to respond", style="yellow"), title="ringrift-cluster")
@@ -245,7 +247,7 @@ def _headline_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> Render
     lines.append("   ".join(f"{name} {count}" for name, count in queue.items()) or "empty")
     lines.append("\ngames  ", style="dim")
     lines.append(
-        f"{snapshot.completed_game_count + snapshot.running_job_games:,}   {rate:.1f} per second   promotions "
+        f"{snapshot.completed_game_count + snapshot.running_job_game_count:,}   {rate:.1f} per second   promotions "
     )
     lines.append(str(snapshot.promotions), style="bold magenta")
     lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
@@ -254,7 +256,7 @@ def _headline_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> Render
     return Panel(lines, title="ringrift-cluster", subtitle=f"from {snapshot.source}")
 
 
-def _nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
+def _render_nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("node", "role", "state", "slots", "pid", "address"):
         table.add_column(name, style="cyan" if name == "node" else "")
@@ -263,7 +265,7 @@ def _nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableT
     for name, pid in pids.items():
         peer: Json = peers.get(name, {})
         state = str(peer.get("status", "-")) if pid else "down"
-        colour = {"alive": "green", "suspect": "yellow"}.get(state, "red" if state != "-" else "dim")
+        colour = {"alive": "green", "suspect": "yellow", "-": "dim"}.get(state, "red")
         role = "leader" if name == leader else str(peer.get("role", "-"))
         used = sum(1 for j in snapshot.jobs if j["peer"] == name)
         slots = f"{used}/{peer.get('facts', {}).get('cpu_slots', 0)}" if peer else "-"
@@ -271,12 +273,12 @@ def _nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableT
     return Panel(table, title="nodes")
 
 
-def _running_jobs_panel(snapshot: Snapshot) -> RenderableType:
+def _render_running_jobs_panel(snapshot: Snapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("job", "node", "state", "progress", ""):
         table.add_column(name, no_wrap=True)
     for job in snapshot.jobs:
-        done, total, unit = _job_progress(job)
+        done, total, unit = _read_job_progress(job)
         bar = ProgressBar(total=max(total, 1), completed=min(done, total), width=24) if total else Text("")
         table.add_row(job["job"], job["peer"], job["actual"], bar, f"{done:,}/{total:,} {unit}" if total else "")
     if not snapshot.jobs:
@@ -284,13 +286,13 @@ def _running_jobs_panel(snapshot: Snapshot) -> RenderableType:
     return Panel(table, title="running jobs")
 
 
-def _job_progress(job: Json) -> tuple[int, int, str]:
+def _read_job_progress(job: Json) -> tuple[int, int, str]:
     for unit, total in job["total"].items():
         return int(job["counts"].get(unit, 0)), int(total), unit
     return 0, 0, ""
 
 
-def _ratings_panel(snapshot: Snapshot) -> RenderableType:
+def _render_ratings_panel(snapshot: Snapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("config", "participant", "Elo", "+-", "games", "status"):
         table.add_column(name, justify="right" if name in ("Elo", "+-", "games") else "left")
@@ -303,7 +305,7 @@ def _ratings_panel(snapshot: Snapshot) -> RenderableType:
     return Panel(table, title="Elo (the random player is fixed at 400)")
 
 
-def _footer(snapshot: Snapshot, restart_messages: Sequence[str]) -> RenderableType:
+def _render_footer(snapshot: Snapshot, restart_messages: Sequence[str]) -> RenderableType:
     text = Text(
         "To test recovery, kill -9 the leader, a follower or a job process.   Ctrl-C stops the demo.", style="dim"
     )

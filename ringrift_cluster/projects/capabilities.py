@@ -20,15 +20,15 @@ from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
 from ringrift_cluster.projects.stage_trials import (
     StageResult,
     TrialObserver,
-    trial_params,
+    build_trial_params,
 )
 from ringrift_cluster.projects.trial_files import (
     StageFile,
+    list_training_stages,
+    list_trial_output_files,
     output_warnings,
-    paths_of,
-    reported_files,
-    stage_input_files,
-    training_chain,
+    select_paths_by_kind,
+    select_stage_input_files,
 )
 from statemachine.evaluation.samples import build_sample
 from statemachine.schema.artifacts import TRAINING_STATE
@@ -55,7 +55,7 @@ class ProjectCapabilities(Struct, frozen=True):
     speeds: dict[str, ProgramSpeed] = {}
     baselines: tuple[str, ...] = ()
     #: Whether the match results are consistent with the seats that the job template declares.
-    seats_fit: bool = True
+    seats_match_results: bool = True
     #: Number of games that a self-play job always plays, or 0 if the job plays the requested number.
     fixed_games: int = 0
     #: Notes for the user.
@@ -84,7 +84,7 @@ class CapabilityTrials:
         self._first_results = {stage.stage: stage for stage in stages}
         self._first_outputs = {stage.stage: stage.outputs for stage in stages}
         self._initial_model = Path(self._first_results["initial"].file)
-        self._trained_model = Path(self._first_results[training_chain(project)[-1].name].file)
+        self._trained_model = Path(self._first_results[list_training_stages(project)[-1].name].file)
         self._place = place
         self._interrupted = interrupted
         self._observer = observer
@@ -94,8 +94,8 @@ class CapabilityTrials:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
         with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
             selfplay_future, match_future = (
-                pool.submit(self._try_selfplay),
-                pool.submit(self._try_evaluation, baselines),
+                pool.submit(self._run_selfplay_trials),
+                pool.submit(self._run_evaluation_trials, baselines),
             )
             selfplay_findings, match_findings = selfplay_future.result(), match_future.result()
         return replace(
@@ -110,7 +110,7 @@ class CapabilityTrials:
             ),
         )
 
-    def _try_selfplay(self) -> ProjectCapabilities:
+    def _run_selfplay_trials(self) -> ProjectCapabilities:
         """Measure the speed of self-play and training, and check that self-play works with the trained model."""
         first_result = self._first_results["selfplay"]
         # The second round starts from the model and the state that training produced.
@@ -119,58 +119,60 @@ class CapabilityTrials:
         counts = dict(first_result.counts)
         first_games = first_result.counts["games"]
 
-        fixed = 0
+        fixed_games = 0
 
-        def play(games: int) -> tuple[int, float]:
-            nonlocal fixed
+        def run_selfplay_games(games: int) -> tuple[int, float]:
+            nonlocal fixed_games
             stage = self._find_stage("selfplay")
             report, outputs["selfplay"] = self._run_trial(
-                stage, {"games": str(games)}, stage_input_files(stage, self._project, outputs), f"{games} games"
+                stage, {"games": str(games)}, select_stage_input_files(stage, self._project, outputs), f"{games} games"
             )
             counts.update(report.counts)
             played = report.counts["games"]
-            fixed = played if first_games == played < games else 0
+            fixed_games = played if first_games == played < games else 0
             return played, report.seconds
 
         try:
-            speed, games = measure_command_speed(play, first_games, first_result.seconds)
+            speed, games = measure_command_speed(run_selfplay_games, first_games, first_result.seconds)
         except _TrialRunError as error:
-            return self._failure_result("selfplay", error)
-        notes = [f"self-play ignores the requested number of games and always plays {fixed}"] if fixed else []
-        if self._ignores_seed():
+            return self._build_failed_stage_result("selfplay", error)
+        notes = (
+            [f"self-play ignores the requested number of games and always plays {fixed_games}"] if fixed_games else []
+        )
+        if self._selfplay_ignores_seed():
             notes.append(
                 "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
                 "differs for each job, to the command and use it as the random seed"
             )
         speeds = {"selfplay": speed, "training": self._estimate_training_speed(outputs, counts, first_games, games)}
-        return ProjectCapabilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
+        return ProjectCapabilities(speeds=speeds, fixed_games=fixed_games, notes=tuple(notes))
 
-    def _ignores_seed(self) -> bool:
+    def _selfplay_ignores_seed(self) -> bool:
         """Check whether the smallest self-play trial produces an identical file with a different seed."""
         stage = self._find_stage("selfplay")
         try:
             _, files = self._run_trial(
-                stage, {}, stage_input_files(stage, self._project, self._first_outputs), "another seed"
+                stage, {}, select_stage_input_files(stage, self._project, self._first_outputs), "another seed"
             )
         except _TrialRunError:
             return False  # The command has already succeeded several times, so ignore this failure.
         first_file = self._first_results["selfplay"].file
-        return any(filecmp.cmp(path, first_file, shallow=False) for path in paths_of(files, "games")[:1])
+        return any(filecmp.cmp(path, first_file, shallow=False) for path in select_paths_by_kind(files, "games")[:1])
 
     def _estimate_training_speed(
         self, outputs: dict[str, tuple[StageFile, ...]], counts: Mapping[str, int], first_games: int, games: int
     ) -> ProgramSpeed:
         """Estimate the combined speed of training and the stages around it from runs with two data sizes."""
-        chain = training_chain(self._project)
+        chain = list_training_stages(self._project)
         first_run_s = sum(self._first_results[stage.name].seconds for stage in chain)
         if games == first_games or first_run_s > MAX_MEASUREMENT_S:
             return ProgramSpeed(first_run_s, 0.0)
         seconds = 0.0
         try:
             for stage in chain:
-                inputs = stage_input_files(stage, self._project, outputs)
+                inputs = select_stage_input_files(stage, self._project, outputs)
                 report, outputs[stage.name] = self._run_trial(
-                    stage, trial_params(stage, counts), inputs, f"{games} games"
+                    stage, build_trial_params(stage, counts), inputs, f"{games} games"
                 )
                 seconds += report.seconds
         except _TrialRunError:
@@ -178,7 +180,7 @@ class CapabilityTrials:
             return ProgramSpeed(first_run_s, 0.0)
         return _estimate_speed((first_games, first_run_s), (games, seconds))
 
-    def _try_evaluation(self, baselines: Sequence[str]) -> ProjectCapabilities:
+    def _run_evaluation_trials(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
         stage, initial_model = self._find_stage("evaluation"), self._initial_model
         try:
@@ -189,12 +191,12 @@ class CapabilityTrials:
                 "trained model against initial model",
             )
         except _TrialRunError as error:
-            return self._failure_result("evaluation", error)
-        supported, notes = self._supported_baselines(stage, baselines)
+            return self._build_failed_stage_result("evaluation", error)
+        supported, notes = self._find_supported_baselines(stage, baselines)
         first_result = self._first_results["evaluation"]
         sample = build_sample((), ())
 
-        def match(games: int) -> tuple[int, float]:
+        def run_match(games: int) -> tuple[int, float]:
             nonlocal sample
             params = {"games": str(games), "groups": str(max(games // 2, 1))}
             report, _ = self._run_trial(
@@ -205,11 +207,10 @@ class CapabilityTrials:
             return sum(t.games for t in report.match.tally), report.seconds
 
         with suppress(_TrialRunError):
-            speed, _ = measure_command_speed(match, 2, first_result.seconds)
+            speed, _ = measure_command_speed(run_match, 2, first_result.seconds)
             expected, games = sample.expected_score(0.0), sample.count
-            fits = (
-                abs(sample.mean - expected) <= MAX_STANDARD_ERRORS * (expected * (1 - expected) / max(games, 1)) ** 0.5
-            )
+            standard_error = (expected * (1 - expected) / max(games, 1)) ** 0.5
+            fits = abs(sample.mean - expected) <= MAX_STANDARD_ERRORS * standard_error
             if not fits:
                 note = (
                     f"in {games} evaluation games between equal players, the first player scored {sample.mean:.0%}, "
@@ -217,24 +218,26 @@ class CapabilityTrials:
                     "gating match first plays against itself"
                 )
                 notes = (*notes, note)
-            return ProjectCapabilities(speeds={"evaluation": speed}, baselines=supported, seats_fit=fits, notes=notes)
+            return ProjectCapabilities(
+                speeds={"evaluation": speed}, baselines=supported, seats_match_results=fits, notes=notes
+            )
         return ProjectCapabilities(
             speeds={"evaluation": ProgramSpeed(0.0, first_result.seconds / 2)}, baselines=supported, notes=notes
         )
 
-    def _supported_baselines(
+    def _find_supported_baselines(
         self, stage: ProjectStage, baselines: Sequence[str]
     ) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the baselines that the evaluation supports, and notes about the unsupported ones."""
         supported, notes = [], []
         for baseline in baselines:
-            if not (error := self._baseline_error(stage, baseline)):
+            if not (error := self._try_match_against_baseline(stage, baseline)):
                 supported.append(baseline)
             else:
                 notes.append(
                     f"the evaluation command does not support the baseline {baseline!r} ({error.splitlines()[0]})"
                 )
-        if supported and not self._baseline_error(stage, UNKNOWN_PLAYER):
+        if supported and not self._try_match_against_baseline(stage, UNKNOWN_PLAYER):
             notes = [
                 (
                     f"the evaluation accepts any player name, even {UNKNOWN_PLAYER!r}, so {supported[0]!r} cannot "
@@ -246,7 +249,8 @@ class CapabilityTrials:
             notes.append("new models skip the baseline check before their gating match, and ratings have no anchor")
         return tuple(supported), tuple(notes)
 
-    def _baseline_error(self, stage: ProjectStage, baseline: str) -> str:
+    def _try_match_against_baseline(self, stage: ProjectStage, baseline: str) -> str:
+        """Play the initial model against a baseline, and return the error message, or an empty string."""
         try:
             params = {"participant_b": baseline, "b": baseline}
             self._run_trial(stage, params, {"a": self._initial_model}, f"a model against {baseline!r}")
@@ -254,7 +258,7 @@ class CapabilityTrials:
             return str(error)
         return ""
 
-    def _failure_result(self, stage: str, error: _TrialRunError) -> ProjectCapabilities:
+    def _build_failed_stage_result(self, stage: str, error: _TrialRunError) -> ProjectCapabilities:
         problem = f"the command works with the initial model but fails with the trained model: {error}"
         return ProjectCapabilities(failed=(replace(self._first_results[stage], problem=problem),))
 
@@ -264,11 +268,11 @@ class CapabilityTrials:
     def _run_trial(
         self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
     ) -> tuple[Report, tuple[StageFile, ...]]:
-        """Run an additional trial of a stage. Raises _RunError."""
+        """Run an additional trial of a stage. Raises _TrialRunError."""
         self._runs += 1
         # Give each run a different seed, as real jobs have.
-        params = {**trial_params(stage, {}), "seed": str(self._runs), **overrides}
-        self._observer.tries(stage.name, description)
+        params = {**build_trial_params(stage, {}), "seed": str(self._runs), **overrides}
+        self._observer.on_extra_trial_started(stage.name, description)
         try:
             program = replace(stage.program, nice=0)
             trial = Trial(self._place / f"more-{self._runs}-{stage.name}", program, params, inputs, config=self._key)
@@ -279,34 +283,35 @@ class CapabilityTrials:
             raise _TrialRunError(report.error or f"the trial's outcome was {report.verdict}")
         if stage.name == "evaluation" and report.match is None:
             raise _TrialRunError("the command did not report a match result")
-        return report, reported_files(stage, report, trial.folder.path)
+        return report, list_trial_output_files(stage, report, trial.folder.path)
 
 
 def adapt_project_pipeline(
-    project: Project, abilities: ProjectCapabilities, jobs: int, players: int, existing_config: GameConfig | None
+    project: Project, capabilities: ProjectCapabilities, jobs: int, players: int, existing_config: GameConfig | None
 ) -> Project:
     """Return the project with its pipeline sized for `jobs` concurrent jobs, and unsupported features disabled.
 
     Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
     """
     # A stage that failed with the trained model has no measured speed.
-    speeds = dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0)) | abilities.speeds
+    speeds = dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0)) | capabilities.speeds
     sizes: dict[str, dict[str, Any]] = {**choose_pipeline_sizes(speeds, jobs, players)}
     sizes["gate"]["harness"] = "evaluation"
-    if abilities.fixed_games:
-        sizes["selfplay"] |= {"games_per_job": abilities.fixed_games, "job_ms": 0}
+    if capabilities.fixed_games:
+        sizes["selfplay"] |= {"games_per_job": capabilities.fixed_games, "job_ms": 0}
     if existing_config is not None:
         sizes = {
             group: {name: getattr(getattr(existing_config, group), name) for name in fields}
             for group, fields in sizes.items()
         }
     loop = {group: {**sizes.get(group, {}), **project.loop.get(group, {})} for group in {**sizes, **project.loop}}
-    _yield_to_project(loop, project.loop)
-    loop["gate"] |= (
-        {"baselines": abilities.baselines} if abilities.baselines else {"baselines": (), "baseline_games": 0}
-    )
+    _reconcile_with_project_sizes(loop, project.loop)
+    if capabilities.baselines:
+        loop["gate"] |= {"baselines": capabilities.baselines}
+    else:
+        loop["gate"] |= {"baselines": (), "baseline_games": 0}
     stages = project.stages
-    if not abilities.seats_fit:
+    if not capabilities.seats_match_results:
         stages = tuple(
             replace(stage, program=replace(stage.program, seats_a=None)) if stage.name == "evaluation" else stage
             for stage in stages
@@ -314,7 +319,7 @@ def adapt_project_pipeline(
     return replace(project, loop=loop, stages=stages)
 
 
-def _yield_to_project(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
+def _reconcile_with_project_sizes(loop: dict[str, dict[str, Any]], given: Mapping[str, Mapping[str, Any]]) -> None:
     """Change the chosen sizes in `loop` that would disable or contradict those `given` in `ringrift.toml`."""
     selfplay, training, gate = (loop[group] for group in ("selfplay", "training", "gate"))
     given_selfplay, given_training, given_gate = (given.get(group, {}) for group in ("selfplay", "training", "gate"))
@@ -353,7 +358,8 @@ def measure_command_speed(
         factor = min(max(int(8 / max(last[1], 0.1)), 3), 16)
         if last is not smallest and last[1] < 1.2 * seconds:
             factor = 16  # Startup dominates the run time.
-        previous, last = last, run(min(last[0] * factor, MAX_TRIAL_GAMES) if seconds < MAX_MEASUREMENT_S else games)
+        next_games = min(last[0] * factor, MAX_TRIAL_GAMES) if seconds < MAX_MEASUREMENT_S else games
+        previous, last = last, run(next_games)
         total_s += last[1]
         if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]

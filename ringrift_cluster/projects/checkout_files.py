@@ -73,13 +73,13 @@ def find(root: Path) -> CheckoutFiles:
                 f"empty directories are not packed: {packing_rules.abbreviate_list(directories)} "
                 "(to pack one, add a file such as .gitkeep to it)"
             )
-    rules = packing_rules.read(root)
+    rules = packing_rules.read_ignore_rules(root)
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
-    paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
+    paths, environments = packing_rules.exclude_ignored_paths(root, paths, tracked, rules)
     outward = tuple(path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path))
     paths = [path for path in paths if path not in outward]
     _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
-    paths, secrets = packing_rules.without_secrets(root, paths, tracked, rules)
+    paths, secrets = packing_rules.exclude_secret_files(root, paths, tracked, rules)
     untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
     if pointers := [path for path in paths if _is_lfs_pointer(root / path)]:
         notices.append(
@@ -164,9 +164,10 @@ def _check_total_size(root: Path, sizes: dict[str, int]) -> None:
             size_by_path[prefix] += size
     # Report the deepest path that holds more than half of the data, or otherwise the largest paths.
     large = [prefix for prefix, size in size_by_path.items() if size > total / 2 and prefix.parts]
-    largest = (
-        [max(large, key=lambda prefix: len(prefix.parts))] if large else [p for p, _ in size_by_path.most_common(4)[1:]]
-    )
+    if large:
+        largest = [max(large, key=lambda prefix: len(prefix.parts))]
+    else:
+        largest = [prefix for prefix, _ in size_by_path.most_common(4)[1:]]
     summary = ", ".join(f"{prefix} has {size_by_path[prefix] / 1e6:,.0f} MB" for prefix in largest)
     raise BadProject(
         f"the files in {root} total {total / 1e6:,.0f} MB, but a code version is limited to {MAX_BYTES / 1e6:,.0f} MB: "

@@ -48,6 +48,7 @@ def pack(project: Project, place: Path) -> PackedVersion:
         raise BadProject(f"{error}; add it to .gitignore, or register the project with --in-place") from error
     except OSError as error:
         raise BadProject(f"cannot pack the files in {project.checkout}: {error}") from error
+    manifest_file = project.checkout / FILE
     version = ProjectVersion(
         digest=sha256_of(archive),
         commit=files.commit,
@@ -55,7 +56,7 @@ def pack(project: Project, place: Path) -> PackedVersion:
         packed_at_ms=time.time_ns() // 1_000_000,
         build=shell_commands.build_commands(project.build),
         python=shell_commands.built_interpreter_path(project.build),
-        stages=sha256_of(manifest_file)[:16] if (manifest_file := project.checkout / FILE).is_file() else "",
+        stages=sha256_of(manifest_file)[:16] if manifest_file.is_file() else "",
     )
     notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
     notes += [f"{path} is not packed because it links to a path outside the project" for path in files.outward]
@@ -91,9 +92,9 @@ def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> Non
         )
 
 
-def version_notes(project: Project, packed: PackedVersion) -> list[str]:
+def build_version_notes(project: Project, packed: PackedVersion) -> list[str]:
     """Return notes for the user about the code version that new jobs will run."""
-    notes = [f"new jobs of {project.travels} run version {packed.version.title}", *packed.notes]
+    notes = [f"new jobs of {project.cluster_project_name} run version {packed.version.title}", *packed.notes]
     defaults = [stage.program.defaults for stage in project.stages]
     python = next((values["python"] for values in defaults if "python" in values), "")
     if python and not packed.version.python:
@@ -105,7 +106,7 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
     """Return the trial results, adding hints to failures about files that were not packed and about input lists."""
     programs = {stage.name: stage.program for stage in project.stages}
 
-    def told(stage: StageResult) -> str:
+    def problem_with_hints(stage: StageResult) -> str:
         prefixes = input_list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
         hints = [
             f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
@@ -114,16 +115,16 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
         ]
         return "".join([unpacked_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
 
-    return [replace(stage, problem=told(stage)) if stage.problem else stage for stage in stages]
+    return [replace(stage, problem=problem_with_hints(stage)) if stage.problem else stage for stage in stages]
 
 
-def template_for_version(program: Template, project: Project) -> Template:
+def bind_template_to_code_version(program: Template, project: Project) -> Template:
     """Return the job template, changed to run in the selected code version if the project's code is distributed."""
-    if not project.travels:
+    if not project.cluster_project_name:
         return program
     built_python = shell_commands.built_interpreter_path(project.build)
     defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
-    return replace(program, tree="", project=project.travels, defaults=defaults)
+    return replace(program, tree="", project=project.cluster_project_name, defaults=defaults)
 
 
 def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
@@ -142,7 +143,7 @@ def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
         unpacked = (path for path in paths if os.path.lexists(checkout / path) and not os.path.lexists(copy / path))
         return next(filter(None, unpacked), "")
 
-    mentioned = [path for word in _PATH.findall(error_text) for path in _candidate_paths(word.rstrip("."))]
+    mentioned = [path for word in _PATH.findall(error_text) for path in _list_candidate_paths(word.rstrip("."))]
     directories = map(os.path.dirname, mentioned) if "no such file" in error_text.lower() else ()
     if not (path := first_unpacked(mentioned) or first_unpacked(directories)):
         return ""
@@ -157,7 +158,7 @@ def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
     )
 
 
-def _candidate_paths(word: str) -> Iterator[str]:
+def _list_candidate_paths(word: str) -> Iterator[str]:
     """Yield the relative paths that a word could refer to: each suffix of the path, and the files of a module name."""
     parts = [part for part in word.split("/") if part not in ("", ".", "..")]
     for first in range(len(parts)):

@@ -24,7 +24,7 @@ def pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
     directory = place / "repository" / run_git(project.checkout, "rev-parse", "--show-prefix")
     if not directory.is_dir() or all(path.name == ".git" for path in directory.iterdir()):
         raise BadProject(f"commit {commit[:10]} has no files in {project.checkout}; commit the project first")
-    build = manifest.read_build(directory) if (directory / manifest.FILE).is_file() else project.build
+    build = manifest.read_build_commands(directory) if (directory / manifest.FILE).is_file() else project.build
     return code_versions.pack(replace(project, checkout=directory, build=build), place)
 
 

@@ -29,8 +29,8 @@ from ringrift_cluster.projects.manifest_tables import (
     BuildCommands,
     ProjectFile,
     StageFields,
-    as_text,
     convert_table,
+    stringify_values,
 )
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.settings.codec import MAX_KEY, describe_field_conflict
@@ -88,9 +88,9 @@ def find_python(checkout: Path, requested: Path | None) -> str:
     """Return the project's Python interpreter, or an empty string to use each node's own. Raises BadProject."""
     file, _ = _locate_manifest(checkout)
     # Do not resolve symbolic links: a virtual environment is identified by the path of its `python` link.
-    candidates = (
-        [requested.expanduser()] if requested else [checkout / name / "bin/python" for name in (".venv", "venv")]
-    )
+    candidates = [checkout / name / "bin/python" for name in (".venv", "venv")]
+    if requested:
+        candidates = [requested.expanduser()]
     for candidate in candidates:
         if candidate.is_file() and os.access(candidate, os.X_OK):
             return str(candidate.absolute())
@@ -122,7 +122,7 @@ class Project(Struct, frozen=True):
     loop: dict[str, dict[str, Any]]
     build: BuildCommands = BuildCommands()
     #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
-    travels: str = ""
+    cluster_project_name: str = ""
 
     @property
     def evaluation_only(self) -> bool:
@@ -135,9 +135,11 @@ def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
     return read(*_locate_manifest(checkout), python, gpus)
 
 
-def enclosing_project(directory: Path) -> Path:
+def find_enclosing_project(directory: Path) -> Path:
     """Return the project directory that contains `directory`, or `directory` itself if there is none."""
-    for candidate in (directory, *directory.resolve().parents) if directory.is_dir() else ():
+    if not directory.is_dir():
+        return directory
+    for candidate in (directory, *directory.resolve().parents):
         with suppress(ProjectNotFound):
             _locate_manifest(candidate)
             return candidate
@@ -195,11 +197,11 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
             f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}, or [evaluation] alone"
         )
     try:
-        later = stage_layout.stages_after_training(programs, (*STAGES, SHOW, PLAY))
+        later = stage_layout.order_stages_after_training(programs, (*STAGES, SHOW, PLAY))
         steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY, *later)]
         names = [*STAGES[:2], *steps, "training", *later, "evaluation", SHOW, PLAY]
         names = [name for name in names if name in programs]
-        programs = {name: stage_layout.expand_table(name, programs[name], later) for name in names}
+        programs = {name: stage_layout.expand_stage_shorthand(name, programs[name], later) for name in names}
         project_file = convert_table(tables, ProjectFile, "")
         shell_commands.build_commands(project_file.build)
         built_python = shell_commands.built_interpreter_path(project_file.build)
@@ -207,20 +209,20 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
         for stage in stages:
             if "run" in programs[stage.name]:
                 chain = {other.name: other.program for other in stages}
-                _check_placeholders(stage, *stage_layout.chain_placeholders(stage.name, chain))
+                _check_placeholders(stage, *stage_layout.find_stage_input_placeholders(stage.name, chain))
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
     if not project_file.configs:
         raise BadProject(f'{file} lists no game configs; add a line such as configs = ["hex8_2p"] at the top')
     if python or built_python:
-        stages = [_activated(stage) if "run" in programs[stage.name] else stage for stage in stages]
+        stages = [_activate_python_environment(stage) if "run" in programs[stage.name] else stage for stage in stages]
     loop_settings = project_file.loop if gpus else project_file.loop | project_file.loop_on_cpu
     if evaluation_only and (unused := sorted(loop_settings.keys() & {"selfplay", "training"})):
         raise BadProject(f"{file} sets [loop.{unused[0]}], but has no [{unused[0]}] section; remove it")
     return Project(checkout, gpus, project_file.configs, tuple(stages), loop_settings, project_file.build)
 
 
-def read_build(checkout: Path) -> BuildCommands:
+def read_build_commands(checkout: Path) -> BuildCommands:
     """Return the [build] table of a checkout's `ringrift.toml`, whatever its stages are. Raises BadProject."""
     try:
         build = convert_table(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
@@ -231,7 +233,7 @@ def read_build(checkout: Path) -> BuildCommands:
     return build
 
 
-def _activated(stage: ProjectStage) -> ProjectStage:
+def _activate_python_environment(stage: ProjectStage) -> ProjectStage:
     """Return the stage, changed to run as if the environment of the project's interpreter were activated."""
     return replace(stage, program=replace(stage.program, env={PYTHON_VARIABLE: "{python}", **stage.program.env}))
 
@@ -250,12 +252,11 @@ def _check_placeholders(stage: ProjectStage, input_name: str, provided: Collecti
     """
     available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
     available |= {*provided, *filter(None, [input_name])}
-    placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)} - {
-        *templates.BUILT_IN,
-        *templates.LAUNCHER,
-    }
+    placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)}
+    placeholders -= {*templates.BUILT_IN, *templates.LAUNCHER}
     for name in sorted(placeholders - available):
-        if input_name not in available or not (input_name.startswith(name) or name.startswith(f"{input_name}-")):
+        selects_input_files = input_name.startswith(name) or name.startswith(f"{input_name}-")
+        if input_name not in available or not selects_input_files:
             choices = known_names_hint(name, sorted(available))
             raise ValueError(f"[{stage.name}] uses {{{name}}}, which is not available in this stage{choices}")
 
@@ -273,9 +274,8 @@ def build_game_config(project: Project, key: str) -> GameConfig:
         for stage in project.stages
     }
     if project.evaluation_only:
-        stages = dict.fromkeys(
-            STAGES, stages["evaluation"]
-        )  # The setting requires the other stages, but never runs them.
+        # The setting requires the other stages, but never runs them.
+        stages = dict.fromkeys(STAGES, stages["evaluation"])
     names = [*stages]
     preprocessing = names[names.index("selfplay") + 1 : names.index("training")]
     later = names[names.index("training") + 1 : names.index("evaluation")]
@@ -302,7 +302,7 @@ def build_game_config(project: Project, key: str) -> GameConfig:
     return config
 
 
-def name_from_directory(checkout: Path) -> str:
+def derive_project_name(checkout: Path) -> str:
     """Derive a valid name from a checkout's directory, such as `my-engine` from `My Engine`."""
     letters = unicodedata.normalize("NFKD", checkout.name.lower())
     unaccented = "".join(letter for letter in letters if not unicodedata.combining(letter))
@@ -311,13 +311,13 @@ def name_from_directory(checkout: Path) -> str:
     return "-".join(re.findall(r"[a-z0-9]+", unaccented)) or "project"
 
 
-def _template_name(checkout: Path, stage: str, suffix: str = "") -> str:
+def _build_template_name(checkout: Path, stage: str, suffix: str = "") -> str:
     """Return the name of a stage's job template. The directory name is shortened if the name would be too long."""
     ending = f"-{stage}{suffix}"
-    return name_from_directory(checkout)[: max(1, MAX_KEY - len(ending))] + ending
+    return derive_project_name(checkout)[: max(1, MAX_KEY - len(ending))] + ending
 
 
-def checkout_hash(checkout: Path) -> str:
+def hash_checkout_path(checkout: Path) -> str:
     """Return a short hash of a checkout's path, which distinguishes checkouts with the same directory name."""
     return hashlib.sha256(str(checkout).encode()).hexdigest()[:4]
 
@@ -329,14 +329,14 @@ def with_unique_template_names(project: Project, others: Collection[str], first:
     names in every checkout. A later checkout of a project uses the template names of the `first` checkout.
     """
 
-    def named(stage: ProjectStage) -> ProjectStage:
-        suffix = f"-{checkout_hash(first)}"
-        if stage.template != _template_name(project.checkout, stage.name):
+    def rename_template(stage: ProjectStage) -> ProjectStage:
+        suffix = f"-{hash_checkout_path(first)}"
+        if stage.template != _build_template_name(project.checkout, stage.name):
             return replace(stage, template=stage.template + suffix) if stage.template in others else stage
-        name = _template_name(first, stage.name)
-        return replace(stage, template=_template_name(first, stage.name, suffix) if name in others else name)
+        name = _build_template_name(first, stage.name)
+        return replace(stage, template=_build_template_name(first, stage.name, suffix) if name in others else name)
 
-    return replace(project, stages=tuple(map(named, project.stages)))
+    return replace(project, stages=tuple(map(rename_template, project.stages)))
 
 
 def _read_toml(file: Path) -> dict[str, Any]:
@@ -359,7 +359,10 @@ def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, bu
         except ValueError as error:
             raise ValueError(f"[{name}] has an invalid `run`: {error}") from error
         base = {"cwd": "{tree}", "env": {}, "defaults": {}, **REQUIRED_OUTPUTS.get(name, {}), "argv": argv}
-    merged = {"env": base["env"] | as_text(fields.env), "defaults": base["defaults"] | as_text(fields.defaults)}
+    merged = {
+        "env": base["env"] | stringify_values(fields.env),
+        "defaults": base["defaults"] | stringify_values(fields.defaults),
+    }
     template = convert_table(base | {key: table[key] for key in TEMPLATE_KEYS if key in table} | merged, Template, name)
     if conflict := describe_field_conflict(template):
         raise ValueError(f"[{name}]: {conflict}")
@@ -370,6 +373,19 @@ def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, bu
                 f"contain a placeholder such as {placeholder[0]}; write a pattern such as '*.jsonl'"
             )
     return template
+
+
+def _reject_misspelled_params(stage_name: str, program: Template, param_names: Collection[str]) -> None:
+    """Raise ValueError if the template does not use a parameter, but uses one with a similar name."""
+    used_params = templates.used_parameter_names(program)
+    for name in param_names:
+        if name in used_params:
+            continue
+        if suggestions := find_similar_names(name, used_params, most=1, least=0.8):
+            raise ValueError(
+                f"[{stage_name}] sets the parameter `{name}`, which its command does not use; "
+                f"did you mean {suggestions[0]}?"
+            )
 
 
 def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
@@ -386,21 +402,20 @@ def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: st
     for key, needed in (("shell", "run"), ("template_on_cpu", "template")):
         if table.get(key) and needed not in table:
             raise ValueError(f"[{name}] sets `{key}`, which applies only to a stage with `{needed}`")
-    builtin = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
+    builtin = stage_fields.template
+    if not gpus and stage_fields.template_on_cpu:
+        builtin = stage_fields.template_on_cpu
     program = _build_template(name, table, stage_fields, builtin)
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
-    used_params = templates.used_parameter_names(program)
-    for unknown_name in [
-        entry for entry in (*params, *stage_fields.trial) if stage_fields.template and entry not in used_params
-    ]:
-        if suggestions := find_similar_names(unknown_name, used_params, most=1, least=0.8):
-            raise ValueError(
-                f"[{name}] sets the parameter `{unknown_name}`, which its command does not use; "
-                f"did you mean {suggestions[0]}?"
-            )
-    program = stage_layout.with_state(name, template_for_checkout(program, checkout, python), params)
+    if stage_fields.template:
+        _reject_misspelled_params(name, program, (*params, *stage_fields.trial))
+    program = stage_layout.enable_training_state_if_used(name, template_for_checkout(program, checkout, python), params)
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
     return ProjectStage(
-        name, builtin or _template_name(checkout, name), program, as_text(params), as_text(stage_fields.trial)
+        name,
+        builtin or _build_template_name(checkout, name),
+        program,
+        stringify_values(params),
+        stringify_values(stage_fields.trial),
     )

@@ -32,7 +32,7 @@ def project_file_schema() -> Schema:
 
     The keys of a stage are in `definitions.stage`, to which each stage's table refers. There are no other references.
     """
-    template_keys = _struct_schema(Template)["properties"]
+    template_keys = _build_struct_schema(Template)["properties"]
     rule = template_keys["outputs"]["items"]
     rule["properties"]["dir"] = {
         "type": "string",
@@ -42,17 +42,18 @@ def project_file_schema() -> Schema:
     rule |= {"required": ["kind"], "oneOf": [{"required": ["glob"]}, {"required": ["dir"]}]}
     stage = {
         "type": "object",
-        "properties": _struct_schema(StageFields)["properties"] | {key: template_keys[key] for key in TEMPLATE_KEYS},
+        "properties": _build_struct_schema(StageFields)["properties"]
+        | {key: template_keys[key] for key in TEMPLATE_KEYS},
         "additionalProperties": False,
         "anyOf": [{"required": ["run"]}, {"required": ["template"]}],
     }
-    config_keys = _struct_schema(GameConfig)["properties"]
+    config_keys = _build_struct_schema(GameConfig)["properties"]
     loop_tables = {
         name: {key: value for key, value in table.items() if key not in ("required", "default")}
         for name, table in config_keys.items()
         if name in _LOOP_TABLES
     }
-    keys = _struct_schema(ProjectFile)["properties"]
+    keys = _build_struct_schema(ProjectFile)["properties"]
     for name in ("loop", "loop_on_cpu"):
         keys[name] |= {"properties": loop_tables, "propertyNames": {"enum": [*config_keys]}}
 
@@ -72,33 +73,45 @@ def project_file_schema() -> Schema:
     }
 
 
-def _struct_schema(kind: type[Struct]) -> Schema:
+def _build_struct_schema(kind: type[Struct]) -> Schema:
     """Return the schema of a struct, with nested structs inlined and the `#:` comments as descriptions."""
     (root,), definitions = msgspec.json.schema_components([kind], ref_template="{name}")
-    for struct in _structs_in(msgspec.inspect.type_info(kind)):
+    for struct in _find_struct_types(msgspec.inspect.type_info(kind)):
         properties = definitions[struct.__name__]["properties"]
         for comment, field in _DESCRIBED_FIELD.findall(inspect.getsource(struct)):
             properties[field]["description"] = " ".join(line.strip()[3:] for line in comment.splitlines())
 
-    def inline(node: Any) -> Any:
+    def inline_references(node: Any) -> Any:
         if isinstance(node, list):
-            return [inline(child) for child in node]
+            return [inline_references(child) for child in node]
         if not isinstance(node, dict):
             return node
         node = {**definitions.get(node.get("$ref", ""), {}), **node}
         # TOML has no null, so an optional value is described by its other types.
         options = [option for option in node.pop("anyOf", ()) if option.get("type") != "null"]
-        node = inline(options[0]) | node if len(options) == 1 else node | ({"anyOf": options} if options else {})
+        if len(options) == 1:
+            node = inline_references(options[0]) | node
+        elif options:
+            node["anyOf"] = options
         if "pattern" in node:
             node["pattern"] = node["pattern"].removesuffix(r"(?!\n)")  # Not every validator supports lookahead.
-        return {key: inline(value) for key, value in node.items() if key not in ("$ref", "title") and value is not None}
+        return {
+            key: inline_references(value)
+            for key, value in node.items()
+            if key not in ("$ref", "title") and value is not None
+        }
 
     # Defaults may be tuples or structs, which encoding turns into JSON values.
-    return msgspec.json.decode(msgspec.json.encode(inline(root)), type=Schema)
+    return msgspec.json.decode(msgspec.json.encode(inline_references(root)), type=Schema)
 
 
-def _structs_in(node: object) -> set[type[Struct]]:
+def _find_struct_types(node: object) -> set[type[Struct]]:
     """Return the struct types that occur anywhere in a `msgspec.inspect` type."""
-    children = msgspec.structs.astuple(node) if isinstance(node, Struct) else node if isinstance(node, tuple) else ()
-    nested = {struct for child in children for struct in _structs_in(child)}
+    if isinstance(node, Struct):
+        children = msgspec.structs.astuple(node)
+    elif isinstance(node, tuple):
+        children = node
+    else:
+        return set()
+    nested = {struct for child in children for struct in _find_struct_types(child)}
     return nested | {node.cls} if isinstance(node, msgspec.inspect.StructType) else nested

@@ -105,7 +105,7 @@ TEMPLATE_KEYS = tuple(
 STAGE_KEYS = (*StageFields.__struct_fields__, *TEMPLATE_KEYS)
 
 
-def as_text(values: Values) -> dict[str, str]:
+def stringify_values(values: Values) -> dict[str, str]:
     """Return the values as a program receives them. Booleans are spelled as in TOML."""
     return {name: str(value).lower() if isinstance(value, bool) else str(value) for name, value in values.items()}
 

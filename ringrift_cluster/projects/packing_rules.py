@@ -41,7 +41,7 @@ class IgnoreRules(Struct, frozen=True):
     forced: frozenset[str] = frozenset()
 
 
-def read(root: Path) -> IgnoreRules:
+def read_ignore_rules(root: Path) -> IgnoreRules:
     """Read the `.ringriftignore` of a checkout, if it has one. Raises BadProject."""
     file = root / FILE
     try:
@@ -57,9 +57,9 @@ def read(root: Path) -> IgnoreRules:
         parts = PurePosixPath(pattern.lstrip("/")).parts
         if not parts or ".." in parts or any("**" in part and part != "**" for part in parts):
             raise BadProject(f"line {number} of {file} is {line!r}; expected a path or pattern inside the checkout")
-        for path in _unicode_variants("/".join(parts)):
+        for path in _list_unicode_variants("/".join(parts)):
             if line.startswith("!"):
-                forced.update(_files_matching(root, path))
+                forced.update(_find_matching_files(root, path))
             else:
                 ignored.append(f"/{path}" if "/" in pattern else path)
                 if path.startswith("**/"):
@@ -67,7 +67,7 @@ def read(root: Path) -> IgnoreRules:
     return IgnoreRules(tuple(ignored), frozenset(forced))
 
 
-def _unicode_variants(pattern: str) -> list[str]:
+def _list_unicode_variants(pattern: str) -> list[str]:
     """Return the forms in which the file system may report a name with non-ASCII letters.
 
     macOS may store accents decomposed, and a locale that is not UTF-8 decodes the bytes of a name differently.
@@ -76,10 +76,12 @@ def _unicode_variants(pattern: str) -> list[str]:
     return sorted(forms | {os.fsdecode(form.encode()) for form in forms})
 
 
-def _files_matching(root: Path, pattern: str) -> Iterator[str]:
+def _find_matching_files(root: Path, pattern: str) -> Iterator[str]:
     """Yield the files that match a pattern, and those in matching directories."""
     for match in root.glob(pattern):
-        for file in match.rglob("*") if match.is_dir() and not match.is_symlink() else (match,):
+        is_directory = match.is_dir() and not match.is_symlink()
+        files = match.rglob("*") if is_directory else (match,)
+        for file in files:
             path = file.relative_to(root)
             behind_link = any((root / folder).is_symlink() for folder in path.parents[:-1])
             if (file.is_symlink() or file.is_file()) and ".git" not in path.parts and not behind_link:
@@ -94,7 +96,7 @@ def path_matches_pattern(path: PurePosixPath, patterns: Iterable[str]) -> bool:
     )
 
 
-def without_ignored(
+def exclude_ignored_paths(
     root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules
 ) -> tuple[list[str], list[str]]:
     """Filter out ignored paths and untracked virtual environments. Return the remaining paths and notices."""
@@ -104,11 +106,11 @@ def without_ignored(
         return bool(path.parts) and (path_matches_pattern(path, rules.ignored) or is_ignored(path.parent))
 
     @cache
-    def environment_of(folder: PurePosixPath) -> str:
+    def find_enclosing_environment(folder: PurePosixPath) -> str:
         if not folder.parts:
             return ""
         is_environment = any((root / folder / mark).exists() for mark in ENVIRONMENT_MARKS)
-        return environment_of(folder.parent) or (str(folder) if is_environment else "")
+        return find_enclosing_environment(folder.parent) or (str(folder) if is_environment else "")
 
     packed, notices = [], set()
     for path in paths:
@@ -116,7 +118,7 @@ def without_ignored(
             packed.append(path)
         elif is_ignored(PurePosixPath(path)):
             continue
-        elif not (environment := environment_of(PurePosixPath(path).parent)):
+        elif not (environment := find_enclosing_environment(PurePosixPath(path).parent)):
             packed.append(path)
         elif path in tracked:
             packed.append(path)
@@ -128,22 +130,20 @@ def without_ignored(
     return packed, sorted(notices)
 
 
-def without_secrets(
+def exclude_secret_files(
     root: Path, paths: Sequence[str], tracked: Set[str], rules: IgnoreRules
 ) -> tuple[list[str], list[str]]:
     """Remove untracked secrets. Return the remaining paths and notices. Raises BadProject and OSError."""
     # Git does not record read permissions, so they do not indicate whether a tracked file is a secret.
-    private = secret_files.owner_only_files(root, paths) - tracked
+    private = secret_files.find_owner_only_files(root, paths) - tracked
     packed, refused = [], []
     left_out: dict[str, list[str]] = defaultdict(list)
     exposed: dict[str, list[str]] = defaultdict(list)
     for path in paths:
         content = secret_files.detect_secret_by_content(root / path)
-        reason = (
-            content
-            or secret_files.detect_secret_by_name(path)
-            or ("is readable only by its owner" if path in private else "")
-        )
+        reason = content or secret_files.detect_secret_by_name(path)
+        if not reason and path in private:
+            reason = "is readable only by its owner"
         if not reason:
             packed.append(path)
         elif path not in tracked and path not in rules.forced:

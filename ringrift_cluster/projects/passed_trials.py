@@ -33,11 +33,11 @@ class PassedTrials:
     def __init__(self, project: Project, checkout: Path, key: str, place: Path) -> None:
         self._project, self._place = project, place
         self._scope = hashlib.sha256(f"{checkout} {key}".encode(errors="replace")).hexdigest()[:16]
-        self._files = dict(_project_files(project.checkout))
+        self._files = dict(_read_project_files(project.checkout))
 
     def record_name(self, stage: ProjectStage, params: Mapping[str, str], inputs: Mapping[str, Path]) -> str:
         """Return the name of a trial's record. An input is identified by its path, which names the run that made it."""
-        unrelated = self._scripts_of_other_stages(stage)
+        unrelated = self._find_scripts_of_other_stages(stage)
         files = {
             name: hashlib.sha256(content).hexdigest() for name, content in self._files.items() if name not in unrelated
         }
@@ -46,7 +46,7 @@ class PassedTrials:
         text = repr((description, files)).replace(str(self._project.checkout), "")
         return f"passed-{self._scope}-{hashlib.sha256(text.encode(errors='replace')).hexdigest()}.json"
 
-    def _scripts_of_other_stages(self, stage: ProjectStage) -> set[str]:
+    def _find_scripts_of_other_stages(self, stage: ProjectStage) -> set[str]:
         """Return the files that only the commands of other stages name, and that no other file imports or names."""
         own_command = " ".join((*stage.program.argv, *stage.program.result))
         words = {word for other in self._project.stages for text in other.program.argv for word in text.split()}
@@ -59,32 +59,32 @@ class PassedTrials:
                 scripts.add(name)
         return scripts
 
-    def read(self, name: str) -> bytes | None:
+    def read_record(self, name: str) -> bytes | None:
         """Return a recent record of this user from an earlier attempt, or None."""
-        for path in self._records(name):
+        for path in self._find_record_files(name):
             with contextlib.suppress(OSError):
                 if time.time() - path.stat().st_mtime < MAX_AGE_S:
                     return path.read_bytes()
         return None
 
-    def write(self, name: str, result: msgspec.Struct) -> None:
+    def write_record(self, name: str, result: msgspec.Struct) -> None:
         with contextlib.suppress(OSError):
             (self._place / name).write_bytes(msgspec.json.encode(result))
 
-    def forget(self) -> None:
+    def delete_records(self) -> None:
         """Delete the checkout's records, so that the next attempt tries every stage."""
-        for path in self._records(f"passed-{self._scope}-*.json"):
+        for path in self._find_record_files(f"passed-{self._scope}-*.json"):
             with contextlib.suppress(OSError):
                 path.unlink()
 
-    def _records(self, pattern: str) -> Iterator[Path]:
+    def _find_record_files(self, pattern: str) -> Iterator[Path]:
         for directory in self._place.parent.glob(f"{PREFIX}*"):
             with contextlib.suppress(OSError):
                 if directory.lstat().st_uid == os.getuid():
                     yield from directory.glob(pattern)
 
 
-def _project_files(checkout: Path) -> Iterator[tuple[str, bytes]]:
+def _read_project_files(checkout: Path) -> Iterator[tuple[str, bytes]]:
     """Yield the path and contents of each project file, except `ringrift.toml`, caches and Python environments."""
     for directory, subdirectories, names in os.walk(checkout):
         subdirectories[:] = sorted(

@@ -63,7 +63,7 @@ def detect_secret_by_name(path: str) -> str:
     return ""
 
 
-def owner_only_files(root: Path, paths: Sequence[str]) -> set[str]:
+def find_owner_only_files(root: Path, paths: Sequence[str]) -> set[str]:
     """Return the files that only their owner can read, unless such permissions are the default, as with umask 077."""
     umask = os.umask(0o077)
     os.umask(umask)

@@ -11,7 +11,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ringrift_cluster.projects.capabilities import ProjectCapabilities
-from ringrift_cluster.projects.manifest import checkout_hash, name_from_directory
+from ringrift_cluster.projects.manifest import derive_project_name, hash_checkout_path
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage, Step
@@ -27,7 +27,7 @@ MAX_PROJECT_NAME_LENGTH = settings_codec.MAX_KEY - 5
 Settings = Mapping[str, SettingView]
 
 
-def distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
+def read_distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     """Return the projects whose code is distributed to the nodes, by name."""
     return {
         name.removeprefix("project/"): msgspec.json.decode(setting.value, type=ProjectVersions)
@@ -36,36 +36,39 @@ def distributed_projects(settings: Settings) -> dict[str, ProjectVersions]:
     }
 
 
-def selected_version(settings: Settings, project: str) -> ProjectVersion | None:
+def find_selected_version(settings: Settings, project: str) -> ProjectVersion | None:
     """Return the code version that a project's new jobs run, or None for a new project."""
-    versions = distributed_projects(settings).get(project)
+    versions = read_distributed_projects(settings).get(project)
     return versions.find(versions.selected) if versions else None
 
 
 def project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
-    registered = distributed_projects(settings)
+    registered = read_distributed_projects(settings)
     directories = {name: Path(versions.checkout) for name, versions in registered.items() if versions.checkout}
-    names = [name for name, directory in directories.items() if directory == checkout] or [
-        name for name, directory in directories.items() if os.path.realpath(directory) == os.path.realpath(checkout)
-    ]
-    name = name_from_directory(checkout)[:MAX_PROJECT_NAME_LENGTH]
-    return names[0] if names else (f"{name}-{checkout_hash(checkout)}" if name in registered else name)
+    for name, directory in directories.items():
+        if directory == checkout:
+            return name
+    for name, directory in directories.items():
+        if os.path.realpath(directory) == os.path.realpath(checkout):
+            return name
+    name = derive_project_name(checkout)[:MAX_PROJECT_NAME_LENGTH]
+    return f"{name}-{hash_checkout_path(checkout)}" if name in registered else name
 
 
-def original_checkout_path(settings: Settings, project: str, checkout: Path) -> Path:
+def find_original_checkout_path(settings: Settings, project: str, checkout: Path) -> Path:
     """Return the checkout from which a project was first registered, or `checkout` for a new project."""
-    versions = distributed_projects(settings).get(project)
+    versions = read_distributed_projects(settings).get(project)
     return Path(versions.checkout) if versions is not None and versions.checkout else checkout
 
 
-def is_in_place(settings: Settings, checkout: Path) -> bool:
+def is_registered_in_place(settings: Settings, checkout: Path) -> bool:
     """Check whether a checkout is registered in place, so that its jobs use a directory that exists on each node."""
     templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
     return any(msgspec.json.decode(value, type=Template).tree == str(checkout) for value in templates)
 
 
-def project_configs(settings: Settings, project: str) -> list[str]:
+def list_project_game_configs(settings: Settings, project: str) -> list[str]:
     """Return the game configs that use a project's job templates."""
     templates = {
         name.removeprefix("template/")
@@ -80,7 +83,7 @@ def project_configs(settings: Settings, project: str) -> list[str]:
     ]
 
 
-def templates_of_others(settings: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
+def find_templates_of_other_projects(settings: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
     """Return the templates that configs other than `keys` use and that belong to a checkout or project not in `own`."""
     configs = [
         msgspec.json.decode(setting.value, type=GameConfig)
@@ -99,28 +102,26 @@ def find_changed_settings(settings: Settings, wanted: Mapping[str, Raw]) -> dict
     """Return the settings that differ from `wanted`, each with its field differences (empty for a new setting)."""
     changes: dict[str, list[str]] = {}
     for name, value in wanted.items():
-        differing = (
-            list(
-                _describe_field_differences(
-                    _decode_setting_fields(name, settings[name].value), _decode_setting_fields(name, value)
-                )
-            )
-            if name in settings
-            else []
-        )
-        if differing or name not in settings:
-            changes[name] = differing
+        if name not in settings:
+            changes[name] = []
+            continue
+        current_fields = _decode_setting_fields(name, settings[name].value)
+        wanted_fields = _decode_setting_fields(name, value)
+        if differences := list(_describe_field_differences(current_fields, wanted_fields)):
+            changes[name] = differences
     return changes
 
 
-def registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
+def find_registered_config(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
     """Return the cluster's current config for `key` if it uses the same initial template as `wanted`."""
     setting = settings.get(f"config/{key}")
     config = msgspec.json.decode(setting.value, type=GameConfig) if setting else None
     return config if config and config.initial.template == wanted.initial.template else None
 
 
-def stored_capabilities(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, ProjectCapabilities]:
+def infer_capabilities_from_settings(
+    settings: Settings, configs: Mapping[str, GameConfig | None]
+) -> dict[str, ProjectCapabilities]:
     """Reconstruct the capabilities that were detected when the given configs were last registered."""
     template_settings = {
         key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
@@ -130,7 +131,7 @@ def stored_capabilities(settings: Settings, configs: Mapping[str, GameConfig | N
         for key, setting in template_settings.items()
     }
     return {
-        key: ProjectCapabilities(baselines=config.gate.baselines, seats_fit=seats[key] is not None)
+        key: ProjectCapabilities(baselines=config.gate.baselines, seats_match_results=seats[key] is not None)
         for key, config in configs.items()
         if config
     }
@@ -161,8 +162,8 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
         old = msgspec.json.decode(setting.value, type=GameConfig)
         extended = replace(
             old,
-            steps=_with_new_steps(old.steps, new.steps, settings),
-            after_training=_with_new_steps(old.after_training, new.after_training, settings),
+            steps=_insert_new_steps(old.steps, new.steps, settings),
+            after_training=_insert_new_steps(old.after_training, new.after_training, settings),
             show=new.show if _is_new_stage(new.show, settings) else old.show,
             play=new.play if _is_new_stage(new.play, settings) else old.play,
         )
@@ -171,7 +172,7 @@ def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, 
     return extended_settings
 
 
-def _with_new_steps(current: Collection[Step], wanted: Collection[Step], settings: Settings) -> tuple[Step, ...]:
+def _insert_new_steps(current: Collection[Step], wanted: Collection[Step], settings: Settings) -> tuple[Step, ...]:
     """Return a config's additional stages, inserting each new stage after its predecessor in the project."""
     steps, position = list(current), 0
     for step in wanted:

@@ -60,7 +60,7 @@ def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
     if shell:
         if not isinstance(run, str):
             raise ValueError("with `shell = true`, it must be a string and not a list")
-        return _bash_argv(run)
+        return _build_bash_argv(run)
     if isinstance(run, str):
         words = _split_command_line(textwrap.dedent(run).strip())
     elif operator := next((word for word in run if word in ("&&", "||", "|", ">", ">>", "<", "2>&1")), ""):
@@ -77,7 +77,7 @@ def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
     return ["{python}" if _PYTHON.fullmatch(words[0]) else words[0], *words[1:]]
 
 
-def _scan(text: str) -> Iterator[tuple[str, str]]:
+def _tokenize_command_line(text: str) -> Iterator[tuple[str, str]]:
     """Yield each unit of a command line with the quote that encloses it, or with `#` if it is in a comment."""
     quote, previous, position = "", " ", 0
     while match := _UNIT.match(text, position):
@@ -101,13 +101,17 @@ def _scan(text: str) -> Iterator[tuple[str, str]]:
 
 def _refuse_typographic_character(character: str, *, starts_word: bool) -> None:
     """Raise ValueError for a character that a word processor substitutes for a space, a quote or an option's dash."""
-    replacement = "a plain space" if character.isspace() else starts_word and ASCII_REPLACEMENTS.get(ord(character))
+    replacement = None
+    if character.isspace():
+        replacement = "a plain space"
+    elif starts_word:
+        replacement = ASCII_REPLACEMENTS.get(ord(character))
     if replacement:
         name = unicodedata.name(character, "a character").lower()
         raise ValueError(f"found {name} (U+{ord(character):04X}); replace it with {replacement}, or quote it")
 
 
-def _split_units(units: list[tuple[str, str]]) -> list[str]:
+def _split_units_into_arguments(units: list[tuple[str, str]]) -> list[str]:
     """Split at unquoted spaces, except for those in the name of a placeholder such as `{Skill Level}`."""
     escaped = (unit.replace(" ", "\\ ") if unit[0] == "{" and not quote else unit for unit, quote in units)
     return shlex.split("".join(escaped))
@@ -115,35 +119,36 @@ def _split_units(units: list[tuple[str, str]]) -> list[str]:
 
 def _split_command_line(text: str) -> list[str]:
     """Split a command line into arguments. Raises ValueError if it contains syntax that only a shell interprets."""
-    units = [(unit, quote) for unit, quote in _scan(text) if unit != "\\\n"]
+    units = [(unit, quote) for unit, quote in _tokenize_command_line(text) if unit != "\\\n"]
     if any(quote == "#" for _, quote in units):
-        raise _shell_syntax_error("a `#` comment", ", or enclose the `#` in single quotes to pass it to the program")
+        raise _build_shell_syntax_error(
+            "a `#` comment", ", or enclose the `#` in single quotes to pass it to the program"
+        )
     # Quoted text is masked, so that only unquoted syntax is found. Variables also expand in double quotes.
     unquoted = "".join("_" if quote or unit[0] == "\\" else unit for unit, quote in units)
     expanded = "".join("_" if quote == "'" or unit[0] == "\\" else unit for unit, quote in units)
-    words = _split_units(units)
+    words = _split_units_into_arguments(units)
     runs_shell = any(PurePosixPath(word).name in ("sh", "bash", "dash", "zsh") for word in words)
-    syntax = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted) or re.search(
-        r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded
-    )
-    if syntax:
-        raise _shell_syntax_error(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
+    operator = re.search(r"&&|\|\||>>|[|<>;`]|(?<!\S)&|&(?!\S)|(?<!\S)~(?=/|\s|$)", unquoted)
+    expansion = re.search(r"\$(?:[A-Za-z_]\w*|\(|\{[A-Z_][A-Z0-9_]*[^{}]*\})", unquoted if runs_shell else expanded)
+    if syntax := operator or expansion:
+        raise _build_shell_syntax_error(f"`{syntax[0]}`", ", or enclose it in single quotes to pass it to the program")
     if words and (_ASSIGNMENT.match(words[0]) or words[0] in _SHELL_BUILTINS):
-        raise _shell_syntax_error(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
+        raise _build_shell_syntax_error(f"`{words[0]}`", ", or use the keys `env` and `cwd`")
     # Further lines are arguments if they are indented or start with an option or a placeholder.
     if second_command := re.search(r"\n(?:[ \t]*(python[0-9.]*)\s|([^\s{_-]\S*))", unquoted):
         name = second_command[1] or second_command[2]
-        raise _shell_syntax_error(f"the second command (`{name}`)", ", or end the previous line with \\")
+        raise _build_shell_syntax_error(f"the second command (`{name}`)", ", or end the previous line with \\")
     return words
 
 
-def _shell_syntax_error(syntax: str, alternative: str) -> ShellSyntaxError:
+def _build_shell_syntax_error(syntax: str, alternative: str) -> ShellSyntaxError:
     return ShellSyntaxError(
         f"{syntax} needs a shell, but the command runs without one; add `shell = true`{alternative}"
     )
 
 
-def _bash_argv(script: str) -> list[str]:
+def _build_bash_argv(script: str) -> list[str]:
     """Return the command that runs a script. Placeholders become arguments, so the shell never parses their values."""
     if re.search(r"<<-?\s*['\"\\]", script) and re.search(r"(?<![${])\{\w(?: ?[^{}\s])*\}", script.partition("<<")[2]):
         raise ValueError("placeholders cannot follow a quoted here-document; move the text to a file")
@@ -151,9 +156,9 @@ def _bash_argv(script: str) -> list[str]:
     repeated: set[str] = set()
     parts = []
     open_braces: list[str] = []
-    for word in _shell_words(script.strip()):
+    for word in _split_script_into_words(script.strip()):
         if any(unit.startswith("{each:") and quote != "#" for unit, quote in word):
-            repeated.update(_split_units(word))
+            repeated.update(_split_units_into_arguments(word))
             parts.append('"$@"')
             continue
         for unit, quote in word:
@@ -190,10 +195,10 @@ def _escape_braces(unit: str, open_braces: list[str]) -> str:
     return unit if unit in ("{{", "}}") else unit.replace("{", "{{").replace("}", "}}")
 
 
-def _shell_words(script: str) -> Iterator[list[tuple[str, str]]]:
+def _split_script_into_words(script: str) -> Iterator[list[tuple[str, str]]]:
     """Yield the units of each word of a script, and each separator as a word of its own."""
     word: list[tuple[str, str]] = []
-    for unit, quote in _scan(script):
+    for unit, quote in _tokenize_command_line(script):
         if not quote and (unit in _WORD_SEPARATORS or unit == "\\\n"):
             yield word
             yield [(unit, quote)]
@@ -203,13 +208,13 @@ def _shell_words(script: str) -> Iterator[list[tuple[str, str]]]:
     yield word
 
 
-def _listed_commands(build: BuildCommands) -> tuple[str, ...]:
+def _list_build_commands(build: BuildCommands) -> tuple[str, ...]:
     return (build.run,) if isinstance(build.run, str) else build.run
 
 
 def build_commands(build: BuildCommands) -> tuple[str, ...]:
     """Return the commands of [build], each of which a node runs in a new `/bin/sh`. Raises ValueError."""
-    commands = [command.strip() for command in _listed_commands(build)]
+    commands = [command.strip() for command in _list_build_commands(build)]
     if lone_cd := next((command for command in commands[:-1] if re.fullmatch(r"cd +[^;&|\n]+", command)), ""):
         raise ValueError(
             f"`{lone_cd}` in [build] has no effect, because each command of a list starts in the project directory; "
@@ -228,16 +233,17 @@ def build_commands(build: BuildCommands) -> tuple[str, ...]:
 
 def built_interpreter_path(build: BuildCommands) -> str:
     """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
-    script = "\n".join(_listed_commands(build)).replace("\\\n", " ")
+    script = "\n".join(_list_build_commands(build)).replace("\\\n", " ")
     script = re.sub(r"(?m)(?:^|(?<=\s))#.*$", "", script)
-    environments = [_environment_argument(match[1] or "") for match in _CREATES_ENVIRONMENT.finditer(script)]
-    python = PurePosixPath(build.python or (f"{environments[-1]}/bin/python" if environments else ""))
+    environments = [_find_venv_directory_argument(match[1] or "") for match in _CREATES_ENVIRONMENT.finditer(script)]
+    default_python = f"{environments[-1]}/bin/python" if environments else ""
+    python = PurePosixPath(build.python or default_python)
     if python.is_absolute() or ".." in python.parts:
         raise ValueError(f"invalid `python` in [build]: {python}; expected a relative path inside the project")
     return str(python) if python.parts else ""
 
 
-def _environment_argument(arguments: str) -> str:
+def _find_venv_directory_argument(arguments: str) -> str:
     """Return the directory among the arguments of a command that creates a virtual environment."""
     try:
         words = iter(shlex.split(arguments))

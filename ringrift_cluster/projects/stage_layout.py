@@ -15,7 +15,7 @@ Tables = Mapping[str, Mapping[str, Any]]
 STATEFUL_STAGES = ("initial", "training")
 
 
-def stages_after_training(tables: Tables, fixed_names: Collection[str]) -> list[str]:
+def order_stages_after_training(tables: Tables, fixed_names: Collection[str]) -> list[str]:
     """Return the stages that set `after`, in the order in which they run. Raises ValueError."""
     followers: dict[str, str] = {}
     for name, table in tables.items():
@@ -41,18 +41,18 @@ def stages_after_training(tables: Tables, fixed_names: Collection[str]) -> list[
     return order[1:]
 
 
-def expand_table(name: str, table: Mapping[str, Any], later_stages: Sequence[str]) -> dict[str, Any]:
+def expand_stage_shorthand(name: str, table: Mapping[str, Any], later_stages: Sequence[str]) -> dict[str, Any]:
     """Return a stage's table with the fields of a job template in place of its short forms. Raises ValueError."""
     expanded = dict(table)
     if isinstance(rules := table.get("outputs"), list):
-        expanded["outputs"] = [_expand_rule(name, rule) for rule in rules]
+        expanded["outputs"] = [_expand_directory_output_rule(name, rule) for rule in rules]
     if later_stages and name in ("training", later_stages[-1]):
         # The last stage produces the model, in place of training.
         expanded.setdefault("require_outputs", [] if name == "training" else ["model"])
     return expanded
 
 
-def _expand_rule(name: str, rule: Any) -> Any:
+def _expand_directory_output_rule(name: str, rule: Any) -> Any:
     if not isinstance(rule, dict) or "dir" not in rule:
         return rule
     if "glob" in rule or not isinstance(rule["dir"], str) or rule["dir"].strip("/") in ("", "."):
@@ -64,7 +64,7 @@ def _expand_rule(name: str, rule: Any) -> Any:
     return {**fields, "glob": rule["dir"].rstrip("/"), "directory": True}
 
 
-def with_state(name: str, program: Template, params: Collection[str]) -> Template:
+def enable_training_state_if_used(name: str, program: Template, params: Collection[str]) -> Template:
     """Return the template with training state enabled if its command uses `{state}`. Raises ValueError."""
     if program.state and name not in STATEFUL_STAGES:
         raise ValueError(f"[{name}] sets `state`, but only [initial] and [training] have training state")
@@ -73,7 +73,7 @@ def with_state(name: str, program: Template, params: Collection[str]) -> Templat
     return replace(program, state=True) if uses_state and name in STATEFUL_STAGES else program
 
 
-def chain_placeholders(name: str, programs: Mapping[str, Template]) -> tuple[str, set[str]]:
+def find_stage_input_placeholders(name: str, programs: Mapping[str, Template]) -> tuple[str, set[str]]:
     """Return the name under which a stage reads the previous stage's files, and its other placeholders.
 
     `programs` has the templates of all stages in pipeline order. The name is empty if the stage reads no such files.
@@ -131,7 +131,7 @@ def feature_level_notes(programs: Mapping[str, Template], level: int, evaluation
     `evaluation_kinds` are the kinds of the evaluation's trial outputs, which its template may not declare.
     """
     for name, program in programs.items():
-        reads_data = chain_placeholders(name, programs)[0] == stage_inputs.DATA
+        reads_data = find_stage_input_placeholders(name, programs)[0] == stage_inputs.DATA
         if level < 4 and reads_data and stage_inputs.DATA in templates.input_placeholders(program)[1]:
             yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
     if "games" not in (*stage_inputs.output_kinds(programs["evaluation"]), *evaluation_kinds):

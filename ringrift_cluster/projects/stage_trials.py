@@ -27,11 +27,11 @@ from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHO
 from ringrift_cluster.projects.passed_trials import PassedTrials
 from ringrift_cluster.projects.trial_files import (
     StageFile,
-    main_output,
-    paths_of,
-    reported_files,
-    stage_input_files,
-    training_chain,
+    list_training_stages,
+    list_trial_output_files,
+    select_main_output_path,
+    select_paths_by_kind,
+    select_stage_input_files,
 )
 from statemachine.schema.artifacts import RECORDS, TRAINING_STATE
 from statemachine.settings.templates import Template
@@ -67,13 +67,13 @@ class StageResult(Struct, frozen=True):
 class TrialObserver:
     """Receives progress notifications from the trials. This base class ignores them."""
 
-    def started(self, stage: str, folder: str) -> None: ...
+    def on_trial_started(self, stage: str, folder: str) -> None: ...
 
-    def advanced(self, stage: str, progress: Progress) -> None: ...
+    def on_trial_progress(self, stage: str, progress: Progress) -> None: ...
 
-    def tries(self, stage: str, what: str) -> None: ...
+    def on_extra_trial_started(self, stage: str, description: str) -> None: ...
 
-    def ended(self, found: StageResult) -> None: ...
+    def on_trial_finished(self, result: StageResult) -> None: ...
 
 
 def try_stages(
@@ -97,27 +97,30 @@ def try_stages(
     outputs: dict[str, tuple[StageFile, ...]] = {}
     selfplay_counts: dict[str, int] = {}
 
-    def tried(stage: ProjectStage) -> StageResult:
+    def run_stage_trial(stage: ProjectStage) -> StageResult:
         # A user is waiting for this trial, so do not lower its process priority.
         program = replace(stage.program, nice=0)
         if stage.name == SHOW:
-            games = (*paths_of(outputs["selfplay"], RECORDS), *paths_of(outputs["selfplay"], "games"))[0]
+            games = (
+                *select_paths_by_kind(outputs["selfplay"], RECORDS),
+                *select_paths_by_kind(outputs["selfplay"], "games"),
+            )[0]
             return _try_show_stage(stage, program, games, key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
-            model = Path(main_output("initial", outputs["initial"]))
+            model = Path(select_main_output_path("initial", outputs["initial"]))
             return _try_play_stage(stage, program, model, key, place, run=run)
-        params, inputs = trial_params(stage, selfplay_counts), stage_input_files(stage, project, outputs)
+        params, inputs = build_trial_params(stage, selfplay_counts), select_stage_input_files(stage, project, outputs)
         if project.evaluation_only:
             params = {"a": "current", "b": "current", **params}  # There is no model to play.
         record = passed.record_name(stage, params, inputs) if passed and run else ""
-        if passed and record and (earlier := _earlier_result(passed.read(record))):
+        if passed and record and (earlier := _decode_earlier_result(passed.read_record(record))):
             return earlier
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
                 empty_file = str(_create_empty_file(place / f"{stage.name}.made"))
-                files = tuple(StageFile(empty_file, kind) for kind in _expected_kinds(stage))
+                files = tuple(StageFile(empty_file, kind) for kind in _list_expected_output_kinds(stage))
                 # Check only built-in projects: a user's command might ignore `--help` and start working.
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
@@ -125,9 +128,9 @@ def try_stages(
                     rejected_options_error(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
                 )
                 return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
-            observer.started(stage.name, folder)
+            observer.on_trial_started(stage.name, folder)
             report = trial.run(
-                interrupted=interrupted, on_progress=lambda progress: observer.advanced(stage.name, progress)
+                interrupted=interrupted, on_progress=lambda progress: observer.on_trial_progress(stage.name, progress)
             )
         except (TrialError, OSError) as error:
             return StageResult(stage.name, stage.template, str(error))
@@ -137,27 +140,27 @@ def try_stages(
         if stage.name == "evaluation" and report.match is None:
             problem = "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        files = reported_files(stage, report, trial.folder.path)
-        if stage in training_chain(project)[:-1] and all(file.kind == TRAINING_STATE for file in files):
+        files = list_trial_output_files(stage, report, trial.folder.path)
+        if stage in list_training_stages(project)[:-1] and all(file.kind == TRAINING_STATE for file in files):
             problem = "the command produced no file for the next stage; declare its files in `outputs`"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        file = main_output(stage.name, files)
+        file = select_main_output_path(stage.name, files)
         result = StageResult(
             stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, file, files
         )
         if stage.name == "training":
             result = replace(result, curves=find_curve_names(trial.folder.path, program))
         if passed:
-            passed.write(record, result)
+            passed.write_record(record, result)
         return result
 
-    def seen(stage: ProjectStage) -> StageResult:
-        result = tried(stage)
+    def run_and_record_trial(stage: ProjectStage) -> StageResult:
+        result = run_stage_trial(stage)
         if not result.problem:
             outputs[stage.name] = result.outputs
         if stage.name == "selfplay":
             selfplay_counts.update(result.counts)
-        observer.ended(result)
+        observer.on_trial_finished(result)
         return result
 
     evaluation = next(stage for stage in project.stages if stage.name == "evaluation")
@@ -166,16 +169,16 @@ def try_stages(
         for stage in project.stages:
             if stage is evaluation:
                 continue
-            yield (result := seen(stage))
+            yield (result := run_and_record_trial(stage))
             if result.problem:
                 break
             if stage.name == "initial" and (cores or usable_cores()) > 1:
-                evaluation_future = pool.submit(seen, evaluation)
+                evaluation_future = pool.submit(run_and_record_trial, evaluation)
         if ("initial" in outputs or project.evaluation_only) and not interrupted():
-            yield evaluation_future.result() if evaluation_future else seen(evaluation)
+            yield evaluation_future.result() if evaluation_future else run_and_record_trial(evaluation)
 
 
-def _earlier_result(record: bytes | None) -> StageResult | None:
+def _decode_earlier_result(record: bytes | None) -> StageResult | None:
     """Decode the record of a passed trial. Return None if it is unreadable or one of its outputs has been deleted."""
     try:
         result = msgspec.json.decode(record or b"", type=StageResult)
@@ -184,7 +187,7 @@ def _earlier_result(record: bytes | None) -> StageResult | None:
     return replace(result, reused=True) if all(Path(file.path).exists() for file in result.outputs) else None
 
 
-def _expected_kinds(stage: ProjectStage) -> list[str]:
+def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:
     """Return the kinds of outputs that a stage would produce if it ran."""
     required = REQUIRED_OUTPUTS.get(stage.name, {}).get("require_outputs", [])
     return list(dict.fromkeys((*stage_inputs.output_kinds(stage.program), *required))) or [stage_inputs.DATA]
@@ -230,7 +233,7 @@ def _try_play_stage(
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))
 
 
-def trial_params(stage: ProjectStage, selfplay_counts: Mapping[str, int]) -> dict[str, str]:
+def build_trial_params(stage: ProjectStage, selfplay_counts: Mapping[str, int]) -> dict[str, str]:
     """Return the parameters of a stage's work items, with the smaller values for a trial run."""
     totals = {
         name: str(selfplay_counts.get(name.removesuffix("_seen"), 0))

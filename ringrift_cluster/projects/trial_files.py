@@ -30,7 +30,7 @@ class StageFile(Struct, frozen=True):
 Outputs = Mapping[str, Sequence[StageFile]]
 
 
-def reported_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[StageFile, ...]:
+def list_trial_output_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[StageFile, ...]:
     """Return the outputs of a trial run, including its training state."""
     files = [StageFile(str(job_dir / "out" / output.path), output.kind) for output in report.outputs]
     if stage.program.state and directory_archive.has_files(job_dir / STATE_DIR):
@@ -38,70 +38,74 @@ def reported_files(stage: ProjectStage, report: Report, job_dir: Path) -> tuple[
     return tuple(files)
 
 
-def training_chain(project: Project) -> Sequence[ProjectStage]:
+def list_training_stages(project: Project) -> Sequence[ProjectStage]:
     """Return the stages from the first that reads the games to the one that produces the model."""
     names = [stage.name for stage in project.stages]
     return () if project.evaluation_only else project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
 
 
-def paths_of(files: Sequence[StageFile], kind: str) -> list[Path]:
+def select_paths_by_kind(files: Sequence[StageFile], kind: str) -> list[Path]:
     return [Path(file.path) for file in files if file.kind == kind]
 
 
-def main_output(stage: str, files: Sequence[StageFile]) -> str:
+def select_main_output_path(stage: str, files: Sequence[StageFile]) -> str:
     """Return the newest model of a stage or, if there is none, its first games file or its first output."""
-    paths = paths_of(files, "model")[-1:] or (paths_of(files, "games") if stage == "selfplay" else [])
-    return str(paths[0]) if paths else next((file.path for file in files), "")
+    if models := select_paths_by_kind(files, "model"):
+        return str(models[-1])
+    if stage == "selfplay" and (games := select_paths_by_kind(files, "games")):
+        return str(games[0])
+    return files[0].path if files else ""
 
 
-def stage_input_files(stage: ProjectStage, project: Project, outputs: Outputs) -> dict[str, Path]:
+def select_stage_input_files(stage: ProjectStage, project: Project, outputs: Outputs) -> dict[str, Path]:
     """Return a stage's input files under the names that the pipeline gives them."""
     if stage.name == "initial" or project.evaluation_only:
         return {}
-    model = Path(main_output("initial", outputs["initial"]))
+    model = Path(select_main_output_path("initial", outputs["initial"]))
     if stage.name in ("selfplay", "evaluation"):
         return dict.fromkeys(("model",) if stage.name == "selfplay" else ("a", "b"), model)
     previous = project.stages[project.stages.index(stage) - 1]
     files = outputs[previous.name]
     if previous.name == "selfplay":
-        games = enumerate(paths_of(files, "games"))
+        games = enumerate(select_paths_by_kind(files, "games"))
         inputs = {f"games-{number:04d}{path.suffix or '.npz'}": path for number, path in games}
     else:
         takes = stage_inputs.upstream_takes(stage.program, stage.params, previous.name, previous.program)
         inputs = {name: Path(file.path) for take in takes for name, file in chains.select_outputs(take, files).items()}
     if stage.name == "training":
         inputs["init"] = model
-        if stage.program.state and (states := paths_of(outputs["initial"], TRAINING_STATE)):
+        if stage.program.state and (states := select_paths_by_kind(outputs["initial"], TRAINING_STATE)):
             inputs["state"] = states[0]
     return inputs
 
 
 def output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
     """Yield a warning for each stage whose outputs the pipeline does not use as their author would expect."""
-    chain = training_chain(project)
+    chain = list_training_stages(project)
     readers = dict(zip(("selfplay", *(stage.name for stage in chain)), chain, strict=False))
     for name in ("initial", "selfplay", *(stage.name for stage in chain)):
         files, reader = outputs[name], readers.get(name)
-        models = paths_of(files, "model") if reader is None else []
-        read = {*stage_input_files(reader, project, outputs).values()} if reader else {*models}
+        models = select_paths_by_kind(files, "model") if reader is None else []
+        read = {*select_stage_input_files(reader, project, outputs).values()} if reader else {*models}
         unread = [Path(f.path) for f in files if f.kind not in (RECORDS, TRAINING_STATE) and Path(f.path) not in read]
         if unread:
-            yield f"warning: no stage reads {_names(unread)} of [{name}]; {_unread_advice(name, reader)}"
+            advice = _advise_on_unread_outputs(name, reader)
+            yield f"warning: no stage reads {_format_file_names(unread)} of [{name}]; {advice}"
         if len(models) > 1:
             yield (
                 f"warning: [{name}] produced {len(models)} models, and each becomes a candidate, from {models[0].name} "
                 f"to {models[-1].name}; to test only the last one, narrow the pattern in `outputs`"
             )
-        if name not in ("initial", "selfplay") and (games := paths_of(files, "games")):
+        if name not in ("initial", "selfplay") and (games := select_paths_by_kind(files, "games")):
             yield (
-                f"warning: the output {_names(games)} of [{name}] has the kind `games`, so it enters the training "
-                "window like self-play games; choose another kind for data that only the next stage reads"
+                f"warning: the output {_format_file_names(games)} of [{name}] has the kind `games`, so it enters "
+                "the training window like self-play games; choose another kind for data that only the next stage reads"
             )
-    if any(stage.program.state for stage in chain) and not paths_of(outputs["training"], TRAINING_STATE):
+    if any(stage.program.state for stage in chain) and not select_paths_by_kind(outputs["training"], TRAINING_STATE):
         yield "warning: [training] left no file in {state}, so every training job starts without state"
 
 
-def _unread_advice(name: str, reader: ProjectStage | None) -> str:
+def _advise_on_unread_outputs(name: str, reader: ProjectStage | None) -> str:
     if name == "selfplay":
         return "training reads only the kind `games`, and files of the kind `records` can be viewed"
     if reader is not None:
@@ -109,6 +113,6 @@ def _unread_advice(name: str, reader: ProjectStage | None) -> str:
     return "files for the next training job, such as optimizer state, belong in {state}"
 
 
-def _names(paths: Sequence[Path]) -> str:
+def _format_file_names(paths: Sequence[Path]) -> str:
     more = f" and {len(paths) - MAX_NAMES} more" if len(paths) > MAX_NAMES else ""
     return ", ".join(path.name for path in paths[:MAX_NAMES]) + more

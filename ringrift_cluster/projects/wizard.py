@@ -37,7 +37,7 @@ def should_run_wizard(checkout: Path) -> bool:
 def prompt_for_stages(checkout: Path) -> None:
     """Prompt for the game config and the four stage commands, asking again after invalid input."""
     click.echo(f"{checkout} has no {manifest.FILE}. Enter the command for each pipeline stage.", err=True)
-    lines = [f"configs = [{_toml_string(click.prompt('game config name', default='hex8_2p', err=True))}]"]
+    lines = [f"configs = [{_quote_toml_string(click.prompt('game config name', default='hex8_2p', err=True))}]"]
     for stage in QUESTIONS:
         while True:
             table = _prompt_for_stage(stage)
@@ -49,14 +49,13 @@ def prompt_for_stages(checkout: Path) -> None:
                 continue
             break
         rules = [
-            ", ".join(f"{name} = {_toml_string(value)}" for name, value in rule.items()) for rule in table["outputs"]
+            ", ".join(f"{name} = {_quote_toml_string(value)}" for name, value in rule.items())
+            for rule in table["outputs"]
         ]
-        lines += [
-            "",
-            f"[{stage}]",
-            *(["shell = true"] if table["shell"] else []),
-            *(f"{name} = {_toml_string(table[name])}" for name in ("run", "summary") if table[name]),
-        ]
+        lines += ["", f"[{stage}]"]
+        if table["shell"]:
+            lines.append("shell = true")
+        lines += [f"{name} = {_quote_toml_string(table[name])}" for name in ("run", "summary") if table[name]]
         lines += [f"outputs = [{{ {rule} }}]" for rule in rules]
     (checkout / manifest.FILE).write_text("\n".join([*lines, ""]))
 
@@ -84,6 +83,6 @@ def _prompt_for_stage(stage: str) -> dict[str, Any]:
     return {"run": run, "summary": "", "outputs": [rule | {"count": count_rule, "unit": "games"}]}
 
 
-def _toml_string(value: str) -> str:
+def _quote_toml_string(value: str) -> str:
     """Quote a string for TOML, which accepts JSON's escape sequences."""
     return json.dumps(value, ensure_ascii=False)

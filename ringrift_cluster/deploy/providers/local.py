@@ -29,7 +29,7 @@ TYPES = [
 STOP_TIMEOUT_S = 30.0
 
 
-def running_pid(folder: Path) -> int:
+def find_running_node_pid(folder: Path) -> int:
     """Return the PID of the node that runs in `folder`, or 0 if the node is not running."""
     try:
         pid = int((folder / "pid").read_text())
@@ -39,16 +39,16 @@ def running_pid(folder: Path) -> int:
         return 0
 
 
-def machine_record(folder: Path) -> dict[str, str]:
+def build_machine_record(folder: Path) -> dict[str, str]:
     """Return the machine record. Its address is empty because there is no SSH server, so `fleet update` skips it."""
     return {"name": folder.name, "id": folder.name, "address": ""}
 
 
-def create(request: dict[str, Any]) -> dict[str, str]:
+def create_machine(request: dict[str, Any]) -> dict[str, str]:
     """Start a follower node, unless a node with the requested name is already running."""
     folder = ROOT / request["name"]
-    if running_pid(folder):
-        return machine_record(folder)
+    if find_running_node_pid(folder):
+        return build_machine_record(folder)
     slots = next(spec["cpu_slots"] for spec in TYPES if spec["type"] == request["type"])
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with socket.socket() as probe:
@@ -71,16 +71,16 @@ def create(request: dict[str, Any]) -> dict[str, str]:
             start_new_session=True,
         )
     (folder / "pid").write_text(str(node.pid))
-    return machine_record(folder)
+    return build_machine_record(folder)
 
 
-def destroy(machine: dict[str, str]) -> None:
+def destroy_machine(machine: dict[str, str]) -> None:
     """Stop a follower node and delete its directory."""
     folder = ROOT / machine["name"]
-    if pid := running_pid(folder):
+    if pid := find_running_node_pid(folder):
         os.kill(pid, signal.SIGTERM)
         deadline = time.monotonic() + STOP_TIMEOUT_S
-        while running_pid(folder):
+        while find_running_node_pid(folder):
             if time.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
             time.sleep(0.1)
@@ -92,11 +92,11 @@ def main(verb: str) -> None:
     if verb == "types":
         response = TYPES
     elif verb == "list":
-        response = [machine_record(folder) for folder in sorted(ROOT.glob("*/")) if running_pid(folder)]
+        response = [build_machine_record(folder) for folder in sorted(ROOT.glob("*/")) if find_running_node_pid(folder)]
     elif verb == "create":
-        response = create(json.load(sys.stdin))
+        response = create_machine(json.load(sys.stdin))
     elif verb == "destroy":
-        destroy(json.load(sys.stdin))
+        destroy_machine(json.load(sys.stdin))
     else:
         sys.exit(f"unknown command {verb!r}; expected types, list, create or destroy")
     json.dump(response, sys.stdout)

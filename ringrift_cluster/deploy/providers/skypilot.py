@@ -85,7 +85,7 @@ def machines() -> list[dict[str, str]]:
     return [{"name": name, "id": name} for name in names if name.startswith("rented-")]
 
 
-def create(request: dict[str, Any]) -> dict[str, str]:
+def create_machine(request: dict[str, Any]) -> dict[str, str]:
     """Launch a machine whose node joins the cluster automatically."""
     settings = {"node_id": request["name"], "cluster": request["cluster"], "role": "follower"}
     with tempfile.TemporaryDirectory() as name:
@@ -112,13 +112,13 @@ def create(request: dict[str, Any]) -> dict[str, str]:
     return {"name": request["name"], "id": request["name"]}
 
 
-def run_command(verb: str) -> object:
+def run_provider_command(verb: str) -> object:
     if verb == "types":
         return [{"type": name, **{k: v for k, v in spec.items() if k != "resources"}} for name, spec in TYPES.items()]
     if verb == "list":
         return machines()
     if verb == "create":
-        return create(json.load(sys.stdin))
+        return create_machine(json.load(sys.stdin))
     if verb == "destroy":
         name = json.load(sys.stdin)["name"]
         if name in {machine["name"] for machine in machines()}:
@@ -129,5 +129,5 @@ def run_command(verb: str) -> object:
 
 if __name__ == "__main__":
     with contextlib.redirect_stdout(sys.stderr):
-        response = run_command(sys.argv[1] if len(sys.argv) > 1 else "")
+        response = run_provider_command(sys.argv[1] if len(sys.argv) > 1 else "")
     json.dump(response, sys.stdout)

@@ -80,14 +80,14 @@ class PilotType(Struct, frozen=True, forbid_unknown_fields=True):
     gpu_memory_gb: Annotated[float, Meta(gt=0, le=1_000_000)] = 16.0
 
 
-class Config(Struct, frozen=True, forbid_unknown_fields=True):
+class SlurmProviderConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The provider's configuration file."""
 
     types: Annotated[dict[str, dict[str, Any]], Meta(min_length=1)]
     log_dir: str = "~/.local/state/ringrift-pilots"
 
 
-class _OptionParser(argparse.ArgumentParser):
+class _SbatchOptionParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise SlurmError(f"invalid `sbatch` options: {message}")
 
@@ -104,7 +104,7 @@ def parse_seconds(field: str, text: str) -> int:
     return seconds
 
 
-def split_options(options: tuple[str, ...]) -> list[str]:
+def split_option_words(options: tuple[str, ...]) -> list[str]:
     """Return command-line arguments, splitting entries such as "--partition gpu" as a shell would."""
     try:
         return [
@@ -116,7 +116,7 @@ def split_options(options: tuple[str, ...]) -> list[str]:
         raise SlurmError(f"invalid quoting in {list(options)}: {error}") from error
 
 
-def parse_gb(option: str, text: str) -> float:
+def parse_memory_gb(option: str, text: str) -> float:
     """Parse a memory size in the format of `sbatch --mem`."""
     match = re.fullmatch(r"([0-9]+)([kmgt]?)b?", text.lower())
     if match is None:
@@ -132,7 +132,7 @@ def count_gpus(specification: str) -> int:
 
 def describe_type(name: str, pilot: PilotType) -> dict[str, Any]:
     """Validate a type and return its entry for `types`. Resources default to what the `sbatch` options request."""
-    parser = _OptionParser(add_help=False, allow_abbrev=False)
+    parser = _SbatchOptionParser(add_help=False, allow_abbrev=False)
     for flags in RESERVED_OPTIONS:
         parser.add_argument(*flags, dest=flags[0], nargs="?", const="set")
     for flags in (("--cpus-per-task", "-c"), ("--cpus-per-gpu",), ("--ntasks", "--ntasks-per-node", "-n")):
@@ -140,13 +140,13 @@ def describe_type(name: str, pilot: PilotType) -> dict[str, Any]:
     for flags in (("--mem",), ("--mem-per-cpu",), ("--mem-per-gpu",), ("--gres",), ("--nodes", "-N")):
         parser.add_argument(*flags, default="")
     parser.add_argument("--gpus", "--gpus-per-node", "--gpus-per-task", "-G", default="")
-    options, _ = parser.parse_known_args(split_options(pilot.sbatch))
+    options, _ = parser.parse_known_args(split_option_words(pilot.sbatch))
     for (flag, *_), reason in RESERVED_OPTIONS.items():
         if getattr(options, flag) is not None:
             raise SlurmError(f"`sbatch` must not contain {flag}; {reason}")
     if options.nodes not in ("", "1", "1-1"):
         raise SlurmError(f"--nodes is {options.nodes}, but a pilot uses one node; raise `max_running` instead")
-    split_options(pilot.serve)
+    split_option_words(pilot.serve)
     parse_seconds("idle", pilot.idle)
     if not 2 <= parse_seconds("handover", pilot.handover) <= parse_seconds("time", pilot.time) / 2:
         raise SlurmError(f"`handover` is {pilot.handover!r}; expected at least 2s and at most half of `time`")
@@ -154,9 +154,9 @@ def describe_type(name: str, pilot: PilotType) -> dict[str, Any]:
     gpus = count_gpus(options.gpus or gres) if pilot.gpus is None else pilot.gpus
     cpus = options.cpus_per_gpu * gpus or max(options.cpus_per_task, 1) * max(options.ntasks, 1)
     ram_gb = (
-        parse_gb("--mem", options.mem or "0")
-        or parse_gb("--mem-per-cpu", options.mem_per_cpu or "0") * cpus
-        or parse_gb("--mem-per-gpu", options.mem_per_gpu or "0") * gpus
+        parse_memory_gb("--mem", options.mem or "0")
+        or parse_memory_gb("--mem-per-cpu", options.mem_per_cpu or "0") * cpus
+        or parse_memory_gb("--mem-per-gpu", options.mem_per_gpu or "0") * gpus
     )
     return {
         "type": name,
@@ -175,7 +175,7 @@ def load_config(path: Path) -> tuple[dict[str, PilotType], Path]:
     """Read and validate the configuration file. Return the machine types and the log directory."""
     place, types = str(path), {}
     try:
-        config = msgspec.convert(files.parse_toml(files.read(path)), Config)
+        config = msgspec.convert(files.parse_toml(files.read(path)), SlurmProviderConfig)
         for name, table in config.types.items():
             place = f"{path}, [types.{name}]"
             types[name] = msgspec.convert(table, PilotType)
@@ -187,7 +187,7 @@ def load_config(path: Path) -> tuple[dict[str, PilotType], Path]:
     return types, path.absolute().parent / Path(os.path.expandvars(config.log_dir)).expanduser()
 
 
-def run_slurm(*command: str, script: str = "") -> str:
+def run_slurm_command(*command: str, script: str = "") -> str:
     """Run a Slurm command and return its output."""
     environment = {name: value for name, value in os.environ.items() if INHERITED_VARIABLES.fullmatch(name)}
     try:
@@ -215,7 +215,9 @@ def run_slurm(*command: str, script: str = "") -> str:
 
 def list_pilots() -> list[dict[str, str]]:
     """Return the unfinished pilots of the current user."""
-    output = run_slurm("squeue", "--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%i|%T|%r|%j")
+    output = run_slurm_command(
+        "squeue", "--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%i|%T|%r|%j"
+    )
     rows = (line.strip().split("|", 3) for line in output.splitlines() if line.count("|") >= 3)
     return [
         {"name": name, "id": job_id, "state": "queued" if state in QUEUED_STATES else "running", "reason": reason}
@@ -235,7 +237,7 @@ def batch_script(pilot: PilotType, request: dict[str, Any], ca_file: Path | None
     token = request.get("join_token")
     cpu_slots = '"${SLURM_CPUS_ON_NODE:-1}"' if pilot.cpu_slots is None else pilot.cpu_slots
     scratch = re.sub(r"^~(?=/|$)", "$HOME", pilot.scratch).replace('"', r"\"")
-    extra_options = shlex.join(split_options(pilot.serve))
+    extra_options = shlex.join(split_option_words(pilot.serve))
     lines = [
         "#!/bin/bash",
         # Slurm does not set the variable for a job without GPUs. The empty value hides the GPUs of other jobs.
@@ -281,9 +283,9 @@ def create(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
         raise SlurmError(f"cannot write to {log_dir}: {error.strerror}; change `log_dir`") from error
     command = ["sbatch", "--parsable", "--requeue", "--nodes=1", f"--chdir={log_dir}", "--open-mode=append"]
     command += [f"--job-name={name}", f"--output={str(log_dir).replace('%', '%%')}/{name}.log"]
-    command += [f"--time={math.ceil(parse_seconds('time', pilot.time) / 60)}", *split_options(pilot.sbatch)]
+    command += [f"--time={math.ceil(parse_seconds('time', pilot.time) / 60)}", *split_option_words(pilot.sbatch)]
     try:
-        output = run_slurm(*command, script=batch_script(pilot, request, ca_file))
+        output = run_slurm_command(*command, script=batch_script(pilot, request, ca_file))
     except SlurmError as error:
         # Only an explicit refusal proves that no job exists. After a timeout, the job may have been accepted.
         if re.search(r"accounting/QOS policy|Invalid (partition|account|qos|generic)|not available", str(error)):
@@ -299,7 +301,7 @@ def destroy(machine: dict[str, str]) -> None:
     """Cancel a pilot. The job's owner and name must match too, because Slurm reuses job IDs."""
     for pilot in list_pilots():
         if pilot["name"] == machine["name"] and machine.get("id", "") in ("", pilot["id"]):
-            run_slurm("scancel", "--quiet", f"--name={pilot['name']}", pilot["id"])
+            run_slurm_command("scancel", "--quiet", f"--name={pilot['name']}", pilot["id"])
 
 
 def main(arguments: list[str]) -> None:

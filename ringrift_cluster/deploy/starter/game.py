@@ -12,7 +12,7 @@ LINES = [
 ]
 
 
-def board(moves: list[int]) -> list[int]:
+def build_board(moves: list[int]) -> list[int]:
     """Return the cells after the moves: 0 if a cell is empty, otherwise the player (1 or 2) whose disc it holds."""
     cells, heights = [0] * (ROWS * COLUMNS), [0] * COLUMNS
     for number, column in enumerate(moves):
@@ -21,12 +21,12 @@ def board(moves: list[int]) -> list[int]:
     return cells
 
 
-def winner(moves: list[int]) -> int:
+def find_winner(moves: list[int]) -> int:
     """Return the player who has four in a row, or 0 if neither has."""
-    cells = board(moves)
+    cells = build_board(moves)
     return next((cells[a] for a, b, c, d in LINES if 0 != cells[a] == cells[b] == cells[c] == cells[d]), 0)
 
 
 def legal_moves(moves: list[int]) -> list[int]:
     """Return the columns that can be played, or an empty list if the game is over."""
-    return [] if winner(moves) else [column for column in range(COLUMNS) if moves.count(column) < ROWS]
+    return [] if find_winner(moves) else [column for column in range(COLUMNS) if moves.count(column) < ROWS]

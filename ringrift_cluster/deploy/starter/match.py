@@ -14,7 +14,7 @@ parser.add_argument("--games", type=int, default=100)
 parser.add_argument("--seed", type=int, default=0)
 args = parser.parse_args()
 
-a, b = (None if name == "random" else model.load(Path(name)) for name in (args.a, args.b))
+a, b = (None if name == "random" else model.load_weights(Path(name)) for name in (args.a, args.b))
 rng = random.Random(args.seed)
 wins = losses = draws = 0
 for number in range(args.games):
@@ -23,8 +23,8 @@ for number in range(args.games):
     moves = [rng.randrange(game.COLUMNS) for _ in range(4)]
     while legal := game.legal_moves(moves):
         weights = a if a_starts == (len(moves) % 2 == 0) else b
-        moves.append(model.best_move(weights, moves) if weights else rng.choice(legal))
-    if not (winner := game.winner(moves)):
+        moves.append(model.choose_best_move(weights, moves) if weights else rng.choice(legal))
+    if not (winner := game.find_winner(moves)):
         draws += 1
     elif a_starts == (winner == 1):
         wins += 1

@@ -17,10 +17,10 @@ EMPTY, OWN, OPPONENT, PLAYABLE = range(4)
 PATTERNS = 4**4
 
 
-def patterns(moves: list[int]) -> list[int]:
+def encode_line_patterns(moves: list[int]) -> list[int]:
     """Return the pattern of each line, as seen by the player who has just moved."""
     states = (EMPTY, OWN, OPPONENT) if len(moves) % 2 else (EMPTY, OPPONENT, OWN)
-    cells = [states[player] for player in game.board(moves)]
+    cells = [states[player] for player in game.build_board(moves)]
     for column in range(game.COLUMNS):
         if (height := moves.count(column)) < game.ROWS:
             cells[height * game.COLUMNS + column] = PLAYABLE
@@ -32,16 +32,18 @@ def win_probability(weights: list[float], line_patterns: list[int]) -> float:
     return 0.5 + 0.5 * math.tanh(sum(weights[pattern] for pattern in line_patterns) / 2)
 
 
-def best_move(weights: list[float], moves: list[int]) -> int:
+def choose_best_move(weights: list[float], moves: list[int]) -> int:
     """Return the move that leads to the position with the highest win probability."""
-    return max(game.legal_moves(moves), key=lambda column: win_probability(weights, patterns([*moves, column])))
+    return max(
+        game.legal_moves(moves), key=lambda column: win_probability(weights, encode_line_patterns([*moves, column]))
+    )
 
 
-def load(path: Path) -> list[float]:
+def load_weights(path: Path) -> list[float]:
     return list(json.loads(path.read_text()))
 
 
-def save(weights: list[float], path: Path) -> None:
+def save_weights(weights: list[float], path: Path) -> None:
     path.write_text(json.dumps(weights))
 
 
@@ -51,4 +53,4 @@ if __name__ == "__main__":
     parser.add_argument("--out", type=Path, required=True)
     args = parser.parse_args()
     rng = random.Random(args.seed)
-    save([rng.gauss(0, 0.01) for _ in range(PATTERNS)], args.out)
+    save_weights([rng.gauss(0, 0.01) for _ in range(PATTERNS)], args.out)

@@ -16,12 +16,12 @@ parser.add_argument("--seed", type=int, default=0)
 parser.add_argument("--out", type=Path, required=True)
 args = parser.parse_args()
 
-weights, rng = model.load(args.model), random.Random(args.seed)
+weights, rng = model.load_weights(args.model), random.Random(args.seed)
 with args.out.open("w") as file:
     for _ in range(args.games):
         moves: list[int] = []
         while legal := game.legal_moves(moves):
             # Random moves make the games differ, and show the model positions that it would avoid.
             explores = len(moves) < 4 or rng.random() < args.exploration
-            moves.append(rng.choice(legal) if explores else model.best_move(weights, moves))
-        file.write(json.dumps({"moves": moves, "winner": game.winner(moves)}) + "\n")
+            moves.append(rng.choice(legal) if explores else model.choose_best_move(weights, moves))
+        file.write(json.dumps({"moves": moves, "winner": game.find_winner(moves)}) + "\n")

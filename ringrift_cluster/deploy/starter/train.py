@@ -24,9 +24,9 @@ for path in args.files:
         for length in range(1, len(record["moves"]) + 1):
             player = 2 - length % 2
             result = float(record["winner"] == player) if record["winner"] else 0.5
-            examples.append((model.patterns(record["moves"][:length]), result))
+            examples.append((model.encode_line_patterns(record["moves"][:length]), result))
 
-weights, rng = model.load(args.init), random.Random(args.seed)
+weights, rng = model.load_weights(args.init), random.Random(args.seed)
 for epoch in range(1, args.epochs + 1):
     rng.shuffle(examples)
     loss = 0.0
@@ -38,4 +38,4 @@ for epoch in range(1, args.epochs + 1):
             weights[pattern] += step
     # The cluster reads the loss from this line and plots it.
     print(f"epoch {epoch} loss {loss / len(examples):.4f}")
-model.save(weights, args.out)
+model.save_weights(weights, args.out)

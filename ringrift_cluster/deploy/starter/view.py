@@ -8,29 +8,29 @@ import game
 import model
 
 
-def cell(moves: list[int], column: int) -> list[int]:
+def find_landing_cell(moves: list[int], column: int) -> list[int]:
     """Return the row (counted from the top) and the column at which a disc lands."""
     return [game.ROWS - 1 - moves.count(column), column]
 
 
-def describe(moves: list[int]) -> dict[str, object]:
+def describe_position(moves: list[int]) -> dict[str, object]:
     """Return the board and the player to move, and the result if the game is over."""
-    cells = "".join(".12"[player] for player in game.board(moves))
+    cells = "".join(".12"[player] for player in game.build_board(moves))
     rows = [cells[row * game.COLUMNS : (row + 1) * game.COLUMNS] for row in reversed(range(game.ROWS))]
     if game.legal_moves(moves):
         return {"board": rows, "player": len(moves) % 2 + 1}
-    return {"board": rows, "value": [[0.5, 0.5], [1, 0], [0, 1]][game.winner(moves)]}
+    return {"board": rows, "value": [[0.5, 0.5], [1, 0], [0, 1]][game.find_winner(moves)]}
 
 
-def show(path: Path, number: int) -> None:
+def print_recorded_game(path: Path, number: int) -> None:
     """Print each position of a recorded game."""
     moves = json.loads(path.read_text().splitlines()[number - 1])["moves"]
     for length, column in enumerate(moves):
-        print(json.dumps(describe(moves[:length]) | {"move": [cell(moves[:length], column)]}))
-    print(json.dumps(describe(moves)))
+        print(json.dumps(describe_position(moves[:length]) | {"move": [find_landing_cell(moves[:length], column)]}))
+    print(json.dumps(describe_position(moves)))
 
 
-def answer(weights: list[float], names: list[str]) -> dict[str, object]:
+def respond_to_moves(weights: list[float], names: list[str]) -> dict[str, object]:
     """Return the position after the named moves, with its legal moves and the model's choice."""
     moves: list[int] = []
     for name in names:
@@ -38,14 +38,14 @@ def answer(weights: list[float], names: list[str]) -> dict[str, object]:
             return {"error": f"column {name} cannot be played"}
         moves.append(int(name) - 1)
     if not (legal := game.legal_moves(moves)):
-        return describe(moves)
-    choices = {str(column + 1): [cell(moves, column)] for column in legal}
-    return describe(moves) | {"moves": choices, "choice": str(model.best_move(weights, moves) + 1)}
+        return describe_position(moves)
+    choices = {str(column + 1): [find_landing_cell(moves, column)] for column in legal}
+    return describe_position(moves) | {"moves": choices, "choice": str(model.choose_best_move(weights, moves) + 1)}
 
 
 if sys.argv[1] == "show":
-    show(Path(sys.argv[2]), int(sys.argv[3]))
+    print_recorded_game(Path(sys.argv[2]), int(sys.argv[3]))
 else:
-    loaded_weights = model.load(Path(sys.argv[2]))
+    loaded_weights = model.load_weights(Path(sys.argv[2]))
     for line in sys.stdin:
-        print(json.dumps(answer(loaded_weights, json.loads(line)["moves"])), flush=True)
+        print(json.dumps(respond_to_moves(loaded_weights, json.loads(line)["moves"])), flush=True)

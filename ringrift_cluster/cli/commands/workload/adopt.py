@@ -145,8 +145,12 @@ class _AdoptionRun:
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
         identity = str(project.checkout), self._name
-        self._foreign_templates = setting_changes.templates_of_others(self._current_settings, identity, self.keys)
-        first_checkout = setting_changes.original_checkout_path(self._current_settings, self._name, project.checkout)
+        self._foreign_templates = setting_changes.find_templates_of_other_projects(
+            self._current_settings, identity, self.keys
+        )
+        first_checkout = setting_changes.find_original_checkout_path(
+            self._current_settings, self._name, project.checkout
+        )
         self.found = manifest.with_unique_template_names(project, self._foreign_templates, first_checkout)
         self.configs = {key: manifest.build_game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
@@ -161,9 +165,9 @@ class _AdoptionRun:
         """Pack the project if the cluster supports code distribution, and return it as the nodes will unpack it."""
         if self._level < 3:
             return self.found
-        self.found = replace(self.found, travels=self._name)
+        self.found = replace(self.found, cluster_project_name=self._name)
         with trial_observer(quiet=quiet or dry_run) as observer:
-            observer.tries("version", "the packed project files")
+            observer.on_extra_trial_started("version", "the packed project files")
             if dry_run:
                 return self.found
             self._packed = code_versions.pack(self.found, place)
@@ -174,14 +178,17 @@ class _AdoptionRun:
         if self.found.evaluation_only:
             return []
         previous_configs = {
-            key: None if reset else setting_changes.registered_config(self._current_settings, key, value)
+            key: None if reset else setting_changes.find_registered_config(self._current_settings, key, value)
             for key, value in self.configs.items()
         }
         capabilities = {
             key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
         }
         if (self.found.checkout / manifest.FILE).is_file():
-            capabilities = setting_changes.stored_capabilities(self._current_settings, previous_configs) | capabilities
+            capabilities = (
+                setting_changes.infer_capabilities_from_settings(self._current_settings, previous_configs)
+                | capabilities
+            )
         for key, ability in capabilities.items():
             fitted_project = abilities.adapt_project_pipeline(
                 self.found, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
@@ -229,7 +236,7 @@ class _AdoptionRun:
         written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
         if packed and succeeded:
             publish_code_version(self._client, self.found, packed, current_settings)
-            notes = notes + code_versions.version_notes(self.found, packed)
+            notes = notes + code_versions.build_version_notes(self.found, packed)
         initial_models = upload_initial_models(self._client, self.found, trials) if succeeded else {}
         for name in written:
             self._client.change_setting(
@@ -239,7 +246,7 @@ class _AdoptionRun:
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
         previous_title = (
             selected_version.title
-            if (selected_version := setting_changes.selected_version(current_settings, self._name))
+            if (selected_version := setting_changes.find_selected_version(current_settings, self._name))
             else ""
         )
         checkout = str(self.found.checkout)
@@ -282,7 +289,7 @@ def _build_project_settings(
             for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
-    values = {name: code_versions.template_for_version(value, project) for name, value in values.items()}
+    values = {name: code_versions.bind_template_to_code_version(value, project) for name, value in values.items()}
     settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
     supported_settings = {name: as_known_at(value, max(level, 2)) for name, value in settings.items()}
     return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}

@@ -59,7 +59,7 @@ def run_trials(
         passed = passed_trials.PassedTrials(project, checkout, keys[0], trial_dir) if run and has_manifest else None
         with catch_termination_signals() as interrupted, trial_observer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
-                observer.tries(keys[0], f"{players} players")
+                observer.on_extra_trial_started(keys[0], f"{players} players")
             stages = []
             for stage in stage_trials.try_stages(
                 project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer, passed=passed
@@ -69,7 +69,7 @@ def run_trials(
                     _refuse_known_weights(client, keys[0], _model_file(stage), config_by_digest)
             capabilities = None
             if passed and not any(stage.problem for stage in stages):
-                passed.forget()
+                passed.delete_records()
             if passed and not any(stage.problem for stage in stages) and not project.evaluation_only:
                 capability_trials = CapabilityTrials(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer

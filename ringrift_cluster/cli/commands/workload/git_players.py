@@ -33,7 +33,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
     if not any(player.startswith(GIT) for player in players):
         return [*players]
     try:
-        project = manifest.load_project(manifest.enclosing_project(Path.cwd()), "")
+        project = manifest.load_project(manifest.find_enclosing_project(Path.cwd()), "")
     except ProjectNotFound:
         return [*players]
     except BadProject as error:
@@ -93,7 +93,7 @@ def _add_missing_versions(client: Client, project: str, wanted: Sequence[PackedV
     """Add the versions that the project lacks, without selecting them. Testing listed versions needs no admin scope."""
     for _ in wanted:
         # Read the list each time, because adding a version can drop the oldest, which may be another player.
-        versions = setting_changes.distributed_projects(_read_settings(client))[project].versions
+        versions = setting_changes.read_distributed_projects(_read_settings(client))[project].versions
         listed = {(version.digest, version.build) for version in versions}
         missing = [packed for packed in wanted if (packed.version.digest, packed.version.build) not in listed]
         if not missing:

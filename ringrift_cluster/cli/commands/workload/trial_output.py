@@ -25,21 +25,21 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
         self._last_output_at = time.monotonic()
         self._running: dict[str, float] = {}
 
-    def started(self, stage: str, folder: str) -> None:
+    def on_trial_started(self, stage: str, folder: str) -> None:
         self._running[stage] = time.monotonic()
         self._print(stage, f"running; logs are in {folder}")
 
-    def advanced(self, stage: str, progress: Progress) -> None:
+    def on_trial_progress(self, stage: str, progress: Progress) -> None:
         totals = {name: f" of {count}" for name, count in progress.total.items()}
         self._print(
             stage, ", ".join(f"{count}{totals.get(name, '')} {name}" for name, count in progress.counts.items())
         )
 
-    def tries(self, stage: str, what: str) -> None:
+    def on_extra_trial_started(self, stage: str, what: str) -> None:
         self._running[stage] = time.monotonic()
         self._print(stage, f"testing {what}")
 
-    def ended(self, found: StageResult) -> None:
+    def on_trial_finished(self, found: StageResult) -> None:
         self._running.pop(found.stage, None)
         summary = format_key_values(found.counts) or format_key_values(found.metrics) or Path(found.file).name
         success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"

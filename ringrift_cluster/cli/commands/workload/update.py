@@ -41,10 +41,10 @@ def update(
     """
     checkout = checkout.expanduser().absolute()
     try:
-        checkout = project.enclosing_project(checkout)
+        checkout = project.find_enclosing_project(checkout)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             current_settings = {row.name: row for row in client.settings().settings if row.version}
-            projects = setting_changes.distributed_projects(current_settings)
+            projects = setting_changes.read_distributed_projects(current_settings)
             project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
             try:
                 local_project = project.load_project(checkout, project.find_python(checkout, None))
@@ -56,15 +56,15 @@ def update(
                     f"no project was registered from {local_project.checkout} "
                     f"(registered projects: {project_list}; select one with --project)"
                 )
-                if setting_changes.is_in_place(current_settings, local_project.checkout):
+                if setting_changes.is_registered_in_place(current_settings, local_project.checkout):
                     problem = (
                         f"{local_project.checkout} was registered with --in-place, "
                         "so new jobs already use its current files"
                     )
                 raise BadProject(f"{problem}; run `ringrift-node workload adopt {checkout}` to upload a first version")
-            local_project = replace(local_project, travels=name)
+            local_project = replace(local_project, cluster_project_name=name)
             packed = code_versions.pack(local_project, Path(temp_dir))
-            selected_version = setting_changes.selected_version(current_settings, name)
+            selected_version = setting_changes.find_selected_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
                 known = projects[name].find(packed.version.digest)
@@ -73,7 +73,7 @@ def update(
                     code_versions.unpack(local_project, packed, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)
                 result = WorkloadUpdateResult(
-                    name, packed.version, is_new, code_versions.version_notes(local_project, packed)
+                    name, packed.version, is_new, code_versions.build_version_notes(local_project, packed)
                 )
                 call.emit(result, _format_update_result)
                 return
@@ -84,7 +84,7 @@ def update(
     adopt(
         call,
         checkout,
-        config=setting_changes.project_configs(current_settings, name) or None,
+        config=setting_changes.list_project_game_configs(current_settings, name) or None,
         trial=trial is not False,
         of_project=name,
     )

@@ -30,11 +30,16 @@ def publish_code_version(client: Client, project: Project, packed: PackedVersion
 
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
     """
-    version, selected_version = packed.version, setting_changes.selected_version(settings, project.travels)
+    version, selected_version = (
+        packed.version,
+        setting_changes.find_selected_version(settings, project.cluster_project_name),
+    )
     client.upload(packed.file, kind=PROJECT)
     if selected_version is not None and replace(selected_version, packed_at_ms=version.packed_at_ms) == version:
         return False
-    client.add_version(NewVersion(project=project.travels, version=version, checkout=str(project.checkout)))
+    client.add_version(
+        NewVersion(project=project.cluster_project_name, version=version, checkout=str(project.checkout))
+    )
     return True
 
 
