@@ -6,14 +6,11 @@ actions and observations, and with the same results.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
-from executors.workloads.games.base import Array, Symmetry
-
-if TYPE_CHECKING:
-    from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
+from executors.workloads.games.base import Array, Game, S, Symmetry
 
 #: Number of random games. Large boards get fewer, because each of their games tests more moves.
 MOST_GAMES, FEWEST_GAMES, CELLS_IN_ALL_GAMES = 16, 4, 1024
@@ -22,7 +19,26 @@ COMPARE_EVERY = 7
 UNKNOWN = -1
 
 
-def discover_symmetries(game: OpenSpielGame) -> tuple[Symmetry, ...]:
+class CellActionGame(Game[S], Protocol[S]):
+    """A game whose observations are [batch, planes, height, width], and whose first actions are grouped by cell."""
+
+    @property
+    def cells(self) -> int:
+        """The number of cells on the board."""
+        ...
+
+    @property
+    def planes(self) -> int:
+        """The number of planes in an observation."""
+        ...
+
+    @property
+    def actions_per_cell(self) -> int:
+        """The number of consecutive actions that belong to each cell, or 0 if the actions are not grouped by cell."""
+        ...
+
+
+def discover_symmetries(game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     """Return the rotations and reflections that preserve the initial position and the rules."""
     if not game.actions_per_cell:
         return ()
@@ -30,22 +46,22 @@ def discover_symmetries(game: OpenSpielGame) -> tuple[Symmetry, ...]:
     images = [grid[::-1], grid[:, ::-1], grid[::-1, ::-1]]
     if game.height == game.width:
         images += [image.T for image in (grid, *images)]
-    candidates = (_verify(game, image.ravel()) for image in images)
+    candidates = (_verify_symmetry(game, image.ravel()) for image in images)
     return tuple(symmetry for symmetry in candidates if symmetry is not None)
 
 
-def _verify(game: OpenSpielGame, cells: Array) -> Symmetry | None:
+def _verify_symmetry(game: CellActionGame[S], cells: Array) -> Symmetry | None:
     """Return the symmetry with the cell permutation ``cells``, or None if a mirrored game contradicts it."""
     generator = np.random.default_rng(0)
     # The image of each of a cell's actions. For example, a reflection exchanges the moves to the left and to the right.
     kinds = np.full(game.actions_per_cell, UNKNOWN)
     state = mirrored = game.start(min(max(CELLS_IN_ALL_GAMES // game.cells, FEWEST_GAMES), MOST_GAMES))
     for ply in range(game.longest + 1):
-        is_over = state.done.all()
-        if (is_over or ply % COMPARE_EVERY == 0) and not _corresponds(game, cells, state, mirrored).all():
+        is_over = game.done(state).all()
+        if (is_over or ply % COMPARE_EVERY == 0) and not _compare_with_mirrored(game, cells, state, mirrored).all():
             return None
         if is_over:
-            images = _action_images(game, cells, kinds)
+            images = _map_actions_to_images(game, cells, kinds)
             is_valid = len(set(images)) == game.actions and (game.scores(state) == game.scores(mirrored)).all()
             return Symmetry(cells, np.argsort(images)) if is_valid else None
         legal = game.legal(state)
@@ -53,11 +69,11 @@ def _verify(game: OpenSpielGame, cells: Array) -> Symmetry | None:
         is_new = kinds[actions % len(kinds)] == UNKNOWN
         for row, action in zip(rows[is_new], actions[is_new], strict=True):
             if kinds[action % len(kinds)] == UNKNOWN:
-                image = _find_counterpart(game, cells, state.take(row[None]), mirrored.take(row[None]), action)
+                image = _find_mirrored_action(game, cells, state.take(row[None]), mirrored.take(row[None]), action)
                 if image is None:
                     return None
                 kinds[action % len(kinds)] = image % len(kinds)
-        images = _action_images(game, cells, kinds)
+        images = _map_actions_to_images(game, cells, kinds)
         mirrored_legal = game.legal(mirrored)
         if (legal & ~mirrored_legal[:, images]).any() or (legal.sum(1) != mirrored_legal.sum(1)).any():
             return None
@@ -66,27 +82,25 @@ def _verify(game: OpenSpielGame, cells: Array) -> Symmetry | None:
     return None
 
 
-def _find_counterpart(
-    game: OpenSpielGame, cells: Array, state: OpenSpielState, mirrored: OpenSpielState, action: int
-) -> int | None:
+def _find_mirrored_action(game: CellActionGame[S], cells: Array, state: S, mirrored: S, action: int) -> int | None:
     """Return the action on the mirrored cell that has the same effect as ``action``, or None if there is none."""
-    options = np.array(mirrored.choices[0], np.int64)
+    options = np.flatnonzero(game.legal(mirrored)[0])
     options = options[options // game.actions_per_cell == np.argsort(cells)[action // game.actions_per_cell]]
     copies = np.zeros(len(options), np.int64)
     child = game.step(state, np.array([action])).take(copies)
-    matches = options[_corresponds(game, cells, child, game.step(mirrored.take(copies), options))]
+    matches = options[_compare_with_mirrored(game, cells, child, game.step(mirrored.take(copies), options))]
     return int(matches[0]) if len(matches) == 1 else None
 
 
-def _action_images(game: OpenSpielGame, cells: Array, kinds: Array) -> Array:
+def _map_actions_to_images(game: CellActionGame[S], cells: Array, kinds: Array) -> Array:
     """Return the image of each action. Kinds that never occurred and actions without a cell map to themselves."""
     kinds = np.where(kinds == UNKNOWN, np.arange(len(kinds)), kinds)
     on_board = (np.argsort(cells)[:, None] * len(kinds) + kinds).ravel()
     return np.concatenate([on_board, np.arange(len(on_board), game.actions)])
 
 
-def _corresponds(game: OpenSpielGame, cells: Array, state: OpenSpielState, mirrored: OpenSpielState) -> Array:
+def _compare_with_mirrored(game: CellActionGame[S], cells: Array, state: S, mirrored: S) -> Array:
     """Return whether each mirrored position shows the transformed observation, bool [batch]."""
     original, image = (game.observe(batch).reshape(-1, game.planes, game.cells) for batch in (state, mirrored))
-    matches: Array = (original[:, :, cells] == image).all((1, 2)) & (state.done == mirrored.done)
+    matches: Array = (original[:, :, cells] == image).all((1, 2)) & (game.done(state) == game.done(mirrored))
     return matches
