@@ -38,10 +38,13 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def write_atomically(path: Path, content: bytes) -> None:
-    """Replace `path` atomically, so that readers see either the old or the new content, even after a crash."""
+def write_atomically(path: Path, content: bytes, *, mode: int = 0o666) -> None:
+    """Replace `path` atomically, so that readers see either the old or the new content, even after a crash.
+
+    The new file is created with the permissions `mode`, less the umask. Raises OSError.
+    """
     temporary = path.with_name(path.name + ".partial")
-    with temporary.open("wb") as file:
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
         file.write(content)
         file.flush()
         sync_descriptor(file.fileno())

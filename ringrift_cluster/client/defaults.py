@@ -82,9 +82,10 @@ class OwnCluster:
 
     def keep_addresses(self, urls: Iterable[str]) -> None:
         """Save the API addresses that commands connect to by default. Raises OSError."""
-        temporary_path = self.api.with_suffix(".new")
-        temporary_path.write_text(",".join(urls), encoding="utf-8")
-        temporary_path.replace(self.api)
+        # Imported lazily, because every command loads this module and few commands write the file.
+        from executors.storage.durable_files import write_atomically
+
+        write_atomically(self.api, ",".join(urls).encode())
 
 
 def own_cluster() -> OwnCluster | None:

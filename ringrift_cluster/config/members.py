@@ -12,6 +12,7 @@ from pathlib import Path
 from pydantic import SecretStr
 
 from executors.storage.disk_errors import diagnose_error
+from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
 from ringrift_cluster.security.secret_text import clean_token
 from statemachine.state import State
@@ -172,9 +173,7 @@ def store_node_id(data_dir: Path, node_id: str) -> None:
     path = data_dir / NODE_ID_FILE
     if path.exists():
         return
-    temporary_path = path.with_suffix(".draft")
-    temporary_path.write_text(f"{node_id}\n", encoding="utf-8")
-    temporary_path.rename(path)
+    write_atomically(path, f"{node_id}\n".encode())
 
 
 def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean_token) -> SecretStr | None:
