@@ -5,9 +5,7 @@ This module is uploaded to SSH hosts, so it must run on Python 3.8 with only the
 
 from __future__ import annotations
 
-import contextlib
 import os
-import shutil
 import tarfile
 import time
 import zipfile
@@ -16,6 +14,12 @@ from pathlib import Path
 from typing import IO
 
 from executors.storage.file_copies import remove_tree
+from executors.storage.tar_extraction import (
+    ExtractionRules,
+    TreeArchiveError,
+    create_extraction_directory,
+    extract_members,
+)
 
 #: The largest upload that a node accepts.
 MAX_BYTES = 4 * 1024**3
@@ -89,61 +93,20 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
 
     Raises OSError and BadCheckpoint.
     """
+    # Jobs use the modification times to find their newest checkpoint.
+    rules = ExtractionRules(allow_hard_links=True, restore_modification_time=True, max_entries=MAX_FILES)
     partial = directory.with_name(directory.name + ".partial")
     remove_tree(partial)
-    partial.mkdir(parents=True)
     try:
-        (partial / SAVED_DIGEST_FILE).write_text(digest)
-        with tarfile.open(packed, "r:") as tar:
-            _extract_all(tar, partial.resolve())
-        remove_tree(directory)  # Also handles directories that the job made read-only.
-        partial.rename(directory)
-    except (tarfile.TarError, EOFError, FileExistsError, NotADirectoryError, IsADirectoryError) as error:
+        with create_extraction_directory(partial, "the checkpoint archive is corrupt"):
+            # The marker is written first, so that an archive with a file of the same name is rejected.
+            (partial / SAVED_DIGEST_FILE).write_text(digest)
+            with tarfile.open(packed, "r:") as tar:
+                extract_members(tar, tar, partial, rules)
+            remove_tree(directory)  # Also handles directories that the job made read-only.
+            partial.rename(directory)
+    except TreeArchiveError as error:
         raise BadCheckpoint(str(error)) from error
-    finally:
-        remove_tree(partial)
-
-
-def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
-    """Extract an archive into a directory. Raises BadCheckpoint if a name or link points outside the directory."""
-    files: dict[str, Path] = {}
-    symlinks: dict[Path, tarfile.TarInfo] = {}
-    for number, member in enumerate(tar):
-        if number >= MAX_FILES:
-            raise BadCheckpoint(f"the checkpoint has more than {MAX_FILES} files")
-        path = Path(member.name)
-        if path.is_absolute() or ".." in path.parts or not path.parts:
-            raise _invalid_member_error(member)
-        target = directory / path
-        target.parent.mkdir(parents=True, exist_ok=True)
-        if member.issym():
-            symlinks[target] = member
-        elif member.islnk() and member.linkname in files:
-            os.link(files[member.linkname], target)
-        else:
-            _extract_file(tar, member, target)
-            files[member.name] = target
-    # Create symbolic links last, so that no file is written through a link.
-    for target, member in symlinks.items():
-        target.symlink_to(member.linkname)
-    for target, member in symlinks.items():
-        if not _is_within(Path(os.path.realpath(target)), directory):
-            raise _invalid_member_error(member)
-
-
-def _extract_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -> None:
-    source = tar.extractfile(member) if member.isreg() else None
-    if source is None:
-        raise _invalid_member_error(member)
-    with source, target.open("xb") as file:
-        shutil.copyfileobj(source, file, 1024 * 1024)
-    with contextlib.suppress(OSError, OverflowError):
-        # Preserve the modification time, because jobs use it to find their newest checkpoint.
-        os.utime(target, (member.mtime, member.mtime))
-
-
-def _invalid_member_error(member: tarfile.TarInfo) -> BadCheckpoint:
-    return BadCheckpoint(f"the archive member {member.name!r} is not a file inside the checkpoint directory")
 
 
 def _is_within(path: Path, directory: Path) -> bool:

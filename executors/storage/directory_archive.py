@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import IO
 
 from executors.storage import packed_tree
-from executors.storage.file_copies import remove_tree
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import create_extraction_directory, extract_members
 
 _MARKER = "ringrift-directory-1"
 _TYPE_OFFSET = 156
@@ -72,16 +71,9 @@ def unpack(archive: Path, directory: Path) -> None:
 
     Raises OSError. Raises TreeArchiveError if the archive is corrupt, or has a path or link that points outside.
     """
-    directory.mkdir(parents=True)
-    try:
-        with tarfile.open(archive, "r:") as tar:
-            packed_tree.extract_members(tar, directory)
-    except (tarfile.TarError, ValueError, FileExistsError, NotADirectoryError) as error:
-        remove_tree(directory)
-        raise TreeArchiveError(f"the packed directory {directory.name} is corrupt: {error}") from error
-    except BaseException:
-        remove_tree(directory)
-        raise
+    error_prefix = f"the packed directory {directory.name} is corrupt"
+    with create_extraction_directory(directory, error_prefix), tarfile.open(archive, "r:") as tar:
+        extract_members(tar, tar, directory, packed_tree.EXTRACTION_RULES)
 
 
 def copy_or_unpack(source: Path, target: Path) -> bool:

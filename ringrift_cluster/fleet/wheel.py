@@ -20,6 +20,7 @@ from pathlib import Path
 import executors
 import ringrift_cluster
 import statemachine
+from executors.storage.tar_extraction import ExtractionRules, extract_members, is_contained_path
 from ringrift_cluster.fleet.libraries import PINS_FILE
 
 PROJECT = "ringrift-cluster"
@@ -139,16 +140,10 @@ def bundled_pip_wheel() -> dict[str, bytes]:
 
 
 def _extract_files(tar: bytes, folder: Path) -> None:
-    """Extract an archive's regular files, skipping paths outside `folder`.
-
-    Python before 3.11.4 has no extraction filters.
-    """
+    """Extract an archive's regular files, skipping links and paths outside `folder`."""
     with tarfile.open(fileobj=io.BytesIO(tar)) as archive:
-        for member in archive:
-            path = (folder / member.name).resolve()
-            if member.isfile() and path.is_relative_to(folder.resolve()) and (content := archive.extractfile(member)):
-                path.parent.mkdir(parents=True, exist_ok=True)
-                path.write_bytes(content.read())
+        files = [member for member in archive if member.isfile() and is_contained_path(member.name)]
+        extract_members(archive, files, folder, ExtractionRules())
 
 
 def _replace_version(text: str, version: str) -> str:

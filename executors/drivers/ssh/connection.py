@@ -36,7 +36,7 @@ from executors.machine import cgroups, host
 from executors.machine.host import Clock
 from executors.process import control as process_control
 from executors.process import shim, tree_commit
-from executors.storage import directory_archive, file_copies, packed_tree
+from executors.storage import directory_archive, file_copies, packed_tree, tar_extraction
 from executors.storage.limits import PeerBackoff, RateLimiter
 
 if TYPE_CHECKING:
@@ -193,7 +193,7 @@ def _build_bootstrap_payload(root: str) -> bytes:
 def remote_module_sources() -> Mapping[str, str]:
     """Return the source code of the modules to upload to a host, keyed by path."""
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
-    modules += [directory_archive, input_files, packed_tree]
+    modules += [directory_archive, input_files, packed_tree, tar_extraction]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
     files |= {f"executors/drivers/ssh/remote/{file.name}": file for file in folder.glob("*.py")}
