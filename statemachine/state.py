@@ -43,9 +43,6 @@ from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
-#: The feature level from which an item's dependents receive its files in queue order, keep the completed item from
-#: being deleted while they wait, and are cancelled if the item finishes without a result.
-DEPENDENTS_LEVEL = 3
 #: Tables that are written outside of transactions. They stay small, so they are never copied.
 NOT_COPIED = ("cluster", "events")
 #: Number of rows at which a table gets a second copy. Listing fewer rows takes about a millisecond.
@@ -102,9 +99,6 @@ class SnapshotTableCopies:
         """Allow updates again after the reader has finished."""
         self._read = False
 
-
-#: The feature level from which all work events include the work type and config, and some events have more details.
-EVENT_DETAILS_LEVEL = 3
 
 R = TypeVar("R", bound=Struct)
 S = TypeVar("S", bound=Struct)

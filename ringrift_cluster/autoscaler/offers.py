@@ -10,9 +10,6 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings.cluster import MachineSize
 from statemachine.types import Gpu, PeerFacts
 
-#: Feature level from which pilots can be launched, because they run as ephemeral nodes.
-PILOTS_LEVEL = 4
-
 
 class MachineOffer(Struct, frozen=True):
     """A machine type that the provider offers."""

@@ -20,8 +20,6 @@ from statemachine.settings import Machine, Rental, Rentals
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State, Txn
 
-#: The feature level from which the history is recorded and prices can be fractions of a cent.
-LEVEL = 4
 MICROCENTS_PER_CENT = 1_000_000
 #: Upper bound that keeps a price within the wire format's integer range.
 MAX_MICROCENTS = 2**62

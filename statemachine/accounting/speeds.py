@@ -24,8 +24,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State, TransactionTable, Txn
 from statemachine.types import Params
 
-#: The feature level from which speeds are recorded.
-LEVEL = 2
 #: The value of the `games` parameter that selects the number of games from the device's speed.
 AUTO = "auto"
 #: Number of recent jobs over which the median speed is computed.

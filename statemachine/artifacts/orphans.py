@@ -20,9 +20,6 @@ from statemachine.schema.peers import SSH
 from statemachine.state import Txn
 from statemachine.types import Evidence
 
-LEVEL = 4
-#: From this feature level on, training states are reported and registered, and files keep their origin.
-ORIGIN_LEVEL = 5
 #: Promotion evidence for a stand-in: a former champion that is used because its config has no other champion.
 STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 

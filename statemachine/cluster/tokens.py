@@ -32,8 +32,6 @@ NODE_EXPIRED = "its ephemeral node was unreachable and has been removed"
 NODE_LEFT = "its node left the cluster"
 #: Why a token from a join token ends if its node never registers. The node may then join again.
 NODE_NOT_REGISTERED = "its node did not register in time"
-#: From this feature level on, a token from a join token ends unless its node registers in time.
-REGISTRATION_LEVEL = 5
 #: The time from obtaining a token to registering, in which a node must also download the cluster state.
 REGISTRATION_MS = 15 * 60_000
 #: The permissions that each scope grants.

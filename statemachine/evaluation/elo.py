@@ -47,8 +47,6 @@ MAX_STEPS = 200
 CONVERGENCE_TOLERANCE = 1e-9
 #: Maximum size of a Newton step, in units of log strength (about 500 Elo).
 STEP_LIMIT = 3.0
-#: From this feature level on, the leader fits ratings in a worker thread and records the result in the state.
-RECORDED_RATING_LEVEL = 4
 
 
 def config_results(state: State, config: str) -> ConfigResults:

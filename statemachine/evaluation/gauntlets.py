@@ -30,8 +30,6 @@ from statemachine.state import State, Txn
 from statemachine.tallies import sum_histograms, sum_tallies, swap_player_sides, total_games, wins_draws_losses
 from statemachine.types import Evidence, MatchResult
 
-#: Gauntlets and A/B tests that start at this feature level or later use the exact log-likelihood ratio.
-EXACT_LLR_LEVEL = 4
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
 #: Verdicts that are not based on game results.
 UNDECIDED = frozenset({GauntletStatus.ABANDONED, GauntletStatus.SUPERSEDED})

@@ -10,9 +10,6 @@ from statemachine.schema.artifacts import HEURISTIC
 from statemachine.state import State
 from statemachine.work import availability
 
-#: From this feature level on, an artifact with heuristic weights can be used as a player.
-LEVEL = 3
-
 
 def weights_player_name(digest: str) -> str:
     """Return the participant name for these weights, or the name of the heuristic baseline if `digest` is empty."""

@@ -21,9 +21,6 @@ from statemachine.settings import Timing
 from statemachine.state import Txn
 from statemachine.work.gang_members import responsible_job
 
-#: From this feature level on, failures of every error class are compared across nodes, and at most half of the nodes in
-#: a hardware class are quarantined.
-COMPARE_ALL_LEVEL = 2
 #: Error classes that either the program or one node's installation can cause. Used only without `FAIR_QUARANTINE`.
 AMBIGUOUS = frozenset({"user", "no_output"})
 #: Maximum number of pending items to examine. Items that have already been tried are at the front of the queue.

@@ -16,7 +16,6 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Take
 
-LEVEL = 4
 #: As the `output` of a `Take`, selects all outputs. A kind may follow, as in `*weights`.
 ALL = "*"
 #: Parameters that link the items: the ID of the following item, and that of the chain's training item.

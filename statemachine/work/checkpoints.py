@@ -21,8 +21,6 @@ from statemachine.state import State, Txn
 from statemachine.types import Output
 
 KIND = "checkpoint"
-#: From this feature level on, checkpoints are replicated while their job is running.
-REPLICATION_LEVEL = 4
 #: Number of checkpoints that a work item keeps if the cluster supports `CHECKPOINT_REPLICATION`.
 RETAINED_CHECKPOINTS = 2
 

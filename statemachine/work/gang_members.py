@@ -10,8 +10,6 @@ from collections.abc import Mapping
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer
 
-#: The feature level from which an item can run on several nodes.
-LEVEL = 4
 #: A node announces its gang network as a label with this prefix, because `PeerFacts` cannot have more fields.
 NETWORK_LABEL = "gang-network:"
 

@@ -91,6 +91,7 @@ from statemachine.commands.tokens import (
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import evaluation_name
+from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
@@ -170,7 +171,7 @@ def _opening(level: int) -> list[Command]:
         ),
         template(),
         # Lower feature levels do not learn a config's speed, and their golden logs do not contain this setting.
-        *(setting(f"config/{key}", QUICK) for key in CONFIGS if level >= speeds.LEVEL),
+        *(setting(f"config/{key}", QUICK) for key in CONFIGS if level >= SPEED_MEASUREMENT),
     ]
 
 

@@ -78,7 +78,7 @@ REVERTS = {
             "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
         },
     ),
-    "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.RETAINED_NODES_LEVEL": NEVER}),
+    "removed-node-restarts-training": Revert(Rule.TRAINING, {"statemachine.nodes.peers.DEAD_NODE_RETENTION": NEVER}),
     "recovered-state-expires": Revert(
         Rule.PROGRESS, {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0}
     ),
@@ -89,7 +89,7 @@ REVERTS = {
         Rule.REPLICAS,
         {
             "statemachine.state.Txn._repeat_rollback_in_copies": lambda txn: None,
-            "statemachine.nodes.peers.SORTED_REMOVAL_LEVEL": NEVER,
+            "statemachine.nodes.peers.SORTED_HOLDER_REMOVAL": NEVER,
         },
     ),
     "offer-is-trusted": Revert(
@@ -102,15 +102,15 @@ REVERTS = {
             "ringrift_cluster.autoscaler.costs.earlier_name_prefixes": lambda state, cluster_id: (),
         },
     ),
-    "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.LEVEL": NEVER}),
-    "unregistered-token-stays": Revert(Rule.LEFTOVERS, {"statemachine.cluster.tokens.REGISTRATION_LEVEL": NEVER}),
+    "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER}),
+    "unregistered-token-stays": Revert(Rule.LEFTOVERS, {"statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER}),
     "reclaimed-token-stays": Revert(
         Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._vanished_nodes": lambda *arguments: set()}
     ),
     "obsolete-retry-blocks-training": Revert(
         Rule.PROGRESS,
         {
-            "statemachine.work.obsolete_items.LEVEL": NEVER,
+            "statemachine.work.obsolete_items.OBSOLETE_ITEM_CHECKS": NEVER,
             f"{_CONTROLLERS}.training.train._cancel_if_outdated": lambda state, training: [],
             f"{_CONTROLLERS}.work_items._any_artifact_lost": (
                 lambda state, digests: _any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
@@ -128,7 +128,7 @@ REVERTS = {
         },
     ),
     "eviction-trusts-ephemeral-copy": Revert(
-        Rule.FILES, {"statemachine.artifacts.registry.REMAINING_COPIES_LEVEL": NEVER}
+        Rule.FILES, {"statemachine.artifacts.registry.RELEASE_REQUIRES_REMAINING_COPY": NEVER}
     ),
     "promotion-deletes-games": Revert(
         Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._games_for_rollback": lambda state, game: set()}

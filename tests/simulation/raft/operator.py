@@ -13,13 +13,13 @@ from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
+from statemachine.feature_levels import GANGS
 from statemachine.replica import Proposed
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from statemachine.work.gang_members import LEVEL as GANG_LEVEL
 from tests.simulation.raft.job_checks import JobChecks
 from tests.simulation.raft.voter import VoterMachine
 from tests.simulation.raft.world import World
@@ -71,7 +71,7 @@ class Operator:
         """Keep a few gangs queued, which compete with the pipeline for the nodes."""
         state = self._job_checks.machine.state
         group = state.index.group("gang", "")
-        if state.cluster.feature_level >= GANG_LEVEL and (group is None or len(group.queue) < 2):
+        if state.cluster.supports(GANGS) and (group is None or len(group.queue) < 2):
             name = f"gang-{self._orders}"
             self._order(AddWork(name, "gang", priority=90, template="program", needs=Needs(nodes=2)))
         self._world.after(0.7, self._add_gang)

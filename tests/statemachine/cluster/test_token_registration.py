@@ -6,11 +6,12 @@ import pytest
 from msgspec.structs import astuple
 
 from statemachine import settings as st
-from statemachine.cluster.tokens import NODE_NOT_REGISTERED, REGISTRATION_LEVEL, REGISTRATION_MS
+from statemachine.cluster.tokens import NODE_NOT_REGISTERED, REGISTRATION_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinEphemeralPeer, LeavePeer, RemovePeer
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
+from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import Cluster, Step, digest_of, given, node, setting
@@ -19,7 +20,7 @@ DEAD_MS = st.Timing().dead_after_ms + 2_000
 SHORT_RETENTION = setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
 JOIN_VALUE = CreateEphemeralJoinToken("value", digest_of("value"), uses=1)
 JOIN_TOKEN = CreateToken("value", Scope.JOIN, digest_of("value"), uses=1)
-PERMANENT_JOIN = node("pod", feature_level=REGISTRATION_LEVEL)
+PERMANENT_JOIN = node("pod", feature_level=REGISTRATION_DEADLINES)
 EPHEMERAL_JOIN = JoinEphemeralPeer(*astuple(PERMANENT_JOIN))
 either_join_token = pytest.mark.parametrize("join_token", [JOIN_VALUE, JOIN_TOKEN], ids=["ephemeral", "ordinary"])
 
@@ -28,7 +29,7 @@ def redeem(secret: str = "first", peer: str = "pod") -> RedeemToken:
     return RedeemToken("value", peer, digest_of(secret))
 
 
-def redeemed(join_token: Step, level: int = REGISTRATION_LEVEL) -> Cluster:
+def redeemed(join_token: Step, level: int = REGISTRATION_DEADLINES) -> Cluster:
     return given(RaiseFeatureLevel(level), SHORT_RETENTION, join_token, redeem())
 
 
@@ -98,7 +99,7 @@ def test_a_permanent_node_keeps_its_token_through_an_outage_of_any_length():
 
 
 def test_the_registration_of_an_earlier_node_with_the_same_id_does_not_count():
-    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL), JOIN_TOKEN, PERMANENT_JOIN).after(2_000)
+    cluster = given(RaiseFeatureLevel(REGISTRATION_DEADLINES), JOIN_TOKEN, PERMANENT_JOIN).after(2_000)
     cluster.do(redeem())
     assert cluster.after(REGISTRATION_MS).state.tokens["node:pod"].ended == NODE_NOT_REGISTERED
 
@@ -133,25 +134,27 @@ def test_the_secret_of_a_revoked_token_is_never_valid_again():
     [CreateEphemeralJoinToken("value", digest_of("value")), CreateToken("value", Scope.JOIN, digest_of("value"))],
 )
 def test_a_crash_loop_does_not_fill_the_token_table(join_token: Step):
-    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL), setting("limits", st.Limits(tokens=3)), join_token)
+    cluster = given(RaiseFeatureLevel(REGISTRATION_DEADLINES), setting("limits", st.Limits(tokens=3)), join_token)
     cluster.do(redeem("0", "pod-0"), redeem("1", "pod-1"))
     cluster.refuses(redeem("2", "pod-2"), Code.LIMIT)
     cluster.after(REGISTRATION_MS).do(redeem("2", "pod-2"), redeem("3", "pod-3"))
 
 
 def test_below_the_feature_level_a_token_has_no_deadline():
-    token = redeemed(JOIN_VALUE, REGISTRATION_LEVEL - 1).after(REGISTRATION_MS + 2_000).state.tokens["node:pod"]
+    token = redeemed(JOIN_VALUE, REGISTRATION_DEADLINES - 1).after(REGISTRATION_MS + 2_000).state.tokens["node:pod"]
     assert (token.ended, token.expires_at_ms) == ("", 0)
 
 
 def test_raising_the_feature_level_ends_only_the_leaked_tokens_of_ephemeral_nodes():
-    cluster = given(RaiseFeatureLevel(REGISTRATION_LEVEL - 1), CreateEphemeralJoinToken("value", digest_of("value")))
+    cluster = given(
+        RaiseFeatureLevel(REGISTRATION_DEADLINES - 1), CreateEphemeralJoinToken("value", digest_of("value"))
+    )
     cluster.do(redeem("z", "leaked-z"), redeem("a", "leaked-a"), redeem(), EPHEMERAL_JOIN)
     cluster.do(CreateToken("plain", Scope.JOIN, digest_of("plain")), RedeemToken("plain", "box", digest_of("box")))
     cluster.do(CreateToken("worker", Scope.NODE, digest_of("worker"), "worker"))
     restored_before = cluster.restored()
-    cluster.do(RaiseFeatureLevel(REGISTRATION_LEVEL))
-    restored_before.do(RaiseFeatureLevel(REGISTRATION_LEVEL))
+    cluster.do(RaiseFeatureLevel(REGISTRATION_DEADLINES))
+    restored_before.do(RaiseFeatureLevel(REGISTRATION_DEADLINES))
     replicas = [cluster, restored_before, cluster.restored()]
     for replica in replicas:
         replica.after(REGISTRATION_MS, beating=["pod"])
@@ -162,7 +165,9 @@ def test_raising_the_feature_level_ends_only_the_leaked_tokens_of_ephemeral_node
     assert len({replica.machine.chain for replica in replicas}) == 1
 
 
-@pytest.mark.parametrize(("level", "order"), [(REGISTRATION_LEVEL - 1, ["z", "a"]), (REGISTRATION_LEVEL, ["a", "z"])])
+@pytest.mark.parametrize(
+    ("level", "order"), [(REGISTRATION_DEADLINES - 1, ["z", "a"]), (REGISTRATION_DEADLINES, ["a", "z"])]
+)
 def test_the_tokens_of_a_removed_node_end_in_the_order_of_the_feature_level(level: int, order: list[str]):
     created = (CreateToken(name, Scope.NODE, digest_of(name), "pod") for name in "za")
     cluster = given(RaiseFeatureLevel(level), *created, PERMANENT_JOIN, LeavePeer("pod", 1), RemovePeer("pod"))
