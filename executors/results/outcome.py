@@ -129,7 +129,7 @@ class ResultFile(Struct, frozen=True):
 
 
 #: Created at import, because the process crashes if threads first use a msgspec type concurrently (see
-#: `prepare_decoders`).
+#: `initialize_msgspec_types`).
 decode_result = lenient_json.create_lenient_decoder(ResultFile)
 
 

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable
 
 import msgspec
 
-from ringrift_cluster.connections.limits import raw_http_response, raw_rejection_response
+from ringrift_cluster.connections.limits import build_raw_http_response, build_raw_rejection_response
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import Health, Readiness
 
@@ -35,11 +35,11 @@ async def serve_while_waiting(
             # The process is working correctly, so a liveness probe must not restart it.
             uptime_s = round(time.monotonic() - started_s, 3)
             healthy = Health("ok", True, node_id, "follower", None, uptime_s, {}, [], time.time())
-            return raw_http_response(http.HTTPStatus.OK, "application/json", msgspec.json.encode(healthy))
+            return build_raw_http_response(http.HTTPStatus.OK, "application/json", msgspec.json.encode(healthy))
         if path == b"/ready":
             body = msgspec.json.encode(Readiness(False, message))
-            return raw_http_response(http.HTTPStatus.SERVICE_UNAVAILABLE, "application/json", body)
-        return raw_rejection_response(Problem("not_ready", message))
+            return build_raw_http_response(http.HTTPStatus.SERVICE_UNAVAILABLE, "application/json", body)
+        return build_raw_rejection_response(Problem("not_ready", message))
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # This task is cancelled when the node stops or restarts, which Python 3.11 would log as an error.

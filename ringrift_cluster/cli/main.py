@@ -30,9 +30,9 @@ def main() -> None:
         # A node must keep running when its terminal closes. SIG_IGN is avoided because jobs would inherit it.
         signal.signal(signal.SIGHUP, lambda *_: None)
         if os.getpid() == 1:
-            from ringrift_cluster.node.container_init import continue_under_init
+            from ringrift_cluster.node.container_init import fork_under_minimal_init
 
-            continue_under_init()
+            fork_under_minimal_init()
     home = Path(__file__).parents[2]
     for name in PACKAGES:
         origin = external_package_path(home, name)

@@ -36,9 +36,9 @@ def _tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLCont
     Returns None if there is no `ca` and no address uses HTTPS. Raises TlsError.
     """
     if ca is not None:
-        from ringrift_cluster.security.trust import ca_only_client_context
+        from ringrift_cluster.security.trust import make_client_context_without_crl
 
-        if (context := ca_only_client_context(ca)) is not None:
+        if (context := make_client_context_without_crl(ca)) is not None:
             return context
         from ringrift_cluster.security.tls import client_context
 

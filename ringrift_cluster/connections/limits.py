@@ -205,7 +205,7 @@ class ConnectionTracker:
                 total -= size
 
 
-def raw_http_response(status: int, media_type: str, body: bytes) -> bytes:
+def build_raw_http_response(status: int, media_type: str, body: bytes) -> bytes:
     """Build a raw HTTP response with `connection: close`."""
     return b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%b" % (
         status,
@@ -216,10 +216,10 @@ def raw_http_response(status: int, media_type: str, body: bytes) -> bytes:
     )
 
 
-def raw_rejection_response(problem: Problem) -> bytes:
+def build_raw_rejection_response(problem: Problem) -> bytes:
     """Build the raw HTTP response that rejects a request with `problem`."""
     body = msgspec.json.encode(problems.problem_document(problem))
-    return raw_http_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
+    return build_raw_http_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
 
 
 class LimitedHttpConnection(HttpToolsProtocol):
@@ -388,7 +388,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
             self.cut(problem.code)
             return
         self.all.refusals[problem.code] += 1
-        self.transport.write(raw_rejection_response(problem))
+        self.transport.write(build_raw_rejection_response(problem))
         if self.cycle is not None:
             # Notify a handler that is still reading the request body of the disconnect.
             self.cycle.disconnected = True

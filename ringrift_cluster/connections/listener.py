@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.connections.limits import raw_rejection_response
+from ringrift_cluster.connections.limits import build_raw_rejection_response
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
@@ -146,14 +146,14 @@ async def create_server_transport(
         async with asyncio.timeout(handshake_s):
             tls = tls if await starts_with_tls_record(client_socket) else None
     instance: Any = protocol()
-    with aborted_on_cancel(instance):
+    with abort_connection_on_cancel(instance):
         return await asyncio.get_running_loop().connect_accepted_socket(
             lambda: instance, client_socket, ssl=tls, ssl_handshake_timeout=handshake_s if tls else None
         )
 
 
 @contextlib.contextmanager
-def aborted_on_cancel(protocol: HasTransport) -> Iterator[None]:
+def abort_connection_on_cancel(protocol: HasTransport) -> Iterator[None]:
     """Abort the connection immediately if the task that is establishing it is cancelled.
 
     Otherwise, if the handshake has just completed, asyncio waits 30 s for the remote end to close the TLS session.
@@ -187,7 +187,7 @@ HANDSHAKE_TIMEOUT_S = 10.0
 #: Limits on the time and number of reads spent letting a plain HTTP client on the TLS port receive the error response.
 LINGER_S = 2.0
 DISCARDED_READS = 64
-TLS_REQUIRED_RESPONSE = raw_rejection_response(
+TLS_REQUIRED_RESPONSE = build_raw_rejection_response(
     Problem(
         Code.INVALID,
         "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca)",

@@ -229,7 +229,7 @@ class VoterConnection:
             headers["authorization"] = caller_authorization
         try:
             async with (
-                response_deadline(within_s),
+                enforce_response_deadline(within_s),
                 self._http.stream(
                     "POST",
                     self._urls[voter] + path,
@@ -261,7 +261,7 @@ class VoterConnection:
 
 
 @asynccontextmanager
-async def response_deadline(seconds: float) -> AsyncIterator[None]:
+async def enforce_response_deadline(seconds: float) -> AsyncIterator[None]:
     """Raise ReadTimeout if the block takes longer than `seconds`. httpx limits only the time between two reads."""
     try:
         async with asyncio.timeout(seconds):

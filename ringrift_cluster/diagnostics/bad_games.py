@@ -34,7 +34,7 @@ def latest_failed_training(state: State, key: str) -> Work | None:
     return None
 
 
-def removal_advice(state: State, failed: Work) -> str:
+def suggest_game_files_to_remove(state: State, failed: Work) -> str:
     """Return a message with the suspect game files and the command that removes them, or an empty string."""
     key = failed.spec.config
     reader = training_with_preprocessing(state, failed)[-1]

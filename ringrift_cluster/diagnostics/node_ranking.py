@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.diagnostics.why import SchedulingExplainer, healthy_node_copy
+from ringrift_cluster.diagnostics.why import SchedulingExplainer, copy_node_as_healthy
 from ringrift_cluster.protocol.schedule import RankedNode
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.node_selection import NodeOffer, build_node_requirements, is_overloaded, rank_node
@@ -40,7 +40,7 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
         current_offer = find_offer(peer, jobs)
-        offer = current_offer or find_offer(healthy_node_copy(peer), ())
+        offer = current_offer or find_offer(copy_node_as_healthy(peer), ())
         if offer is None:
             continue
         sort_key = rank_node(state, peer, jobs, offer)

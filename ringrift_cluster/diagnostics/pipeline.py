@@ -39,7 +39,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "waiting for a test; start one with `ringrift-node abtest start`"
     if not config.enabled:
         branch, game = state.branches.get(key), state.index.root_config(key)
-        return (settings_conflict(state, branch) if branch is not None else "") or f"config/{game} is not enabled"
+        conflict = settings_conflict(state, branch) if branch is not None else ""
+        return conflict or f"config/{game} is not enabled"
     if name == "initial":
         if any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
             opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
@@ -60,7 +61,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
             if state_message := _explain_wait_for_training_state(state, key):
                 return f"self-play is paused until the next training job, which is {state_message}"
             if failed := bad_games.latest_failed_training(state, key):
-                hint = bad_games.removal_advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
+                hint = (
+                    bad_games.suggest_game_files_to_remove(state, failed)
+                    or f"see `ringrift-node work show {failed.work}`"
+                )
                 return f"{failed.work} failed (games waiting for training: {new_games}): {hint}"
             game = state.index.root_config(key)
             hint_command = (
@@ -133,12 +137,14 @@ def gate_cap_warning(state: State, key: str, config: GameConfig) -> str:
 def _describe_pending_retry(state: State, key: str, name: str) -> str:
     """Describe the failure of a stage's last item if the item will be retried, or return an empty string."""
     totals = state.totals.get(key)
-    stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{(totals.generations if totals else 0) + 1}"
+    generations = totals.generations if totals else 0
+    stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{generations + 1}"
     end = "" if name in ("initial", "training") else f"-{name}"
     items, _ = numbered_items(state, stem, end=end)
     last = items[-1] if items else None
     if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
         return ""
     failed = bad_games.latest_failed_training(state, key) if last.status is WorkStatus.FAILED else None
-    hint = bad_games.removal_advice(state, last) if failed is last else ""
-    return f"{last.work} ({last.status}) will be retried after a delay: {hint and hint + ': '}{last.reason[:300]}"
+    hint = bad_games.suggest_game_files_to_remove(state, last) if failed is last else ""
+    prefix = f"{hint}: " if hint else ""
+    return f"{last.work} ({last.status}) will be retried after a delay: {prefix}{last.reason[:300]}"

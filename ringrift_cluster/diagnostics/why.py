@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.diagnostics.sprt_limits import limited_tests
+from ringrift_cluster.diagnostics.sprt_limits import explain_tests_at_game_limit
 from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import node_cache_for
@@ -109,7 +109,7 @@ class SchedulingExplainer:
             text += f"; if the machine is gone for good, `ringrift-node retire {node.peer}` releases the item now"
         return text
 
-    def stalled(self) -> Why | None:
+    def explain_stalled_queue(self) -> Why | None:
         """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
         if self._state.index.total_live_jobs or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
@@ -224,7 +224,7 @@ class SchedulingExplainer:
             return _build_explanation(item.status, text, [Obstacle("no_peers", text)])
 
         def obstacle_if_idle(peer: Peer) -> Obstacle | None:
-            return placement_obstacle(healthy_node_copy(peer), item.spec.work_type, needs, (), state.limits, lacked)
+            return placement_obstacle(copy_node_as_healthy(peer), item.spec.work_type, needs, (), state.limits, lacked)
 
         if needs.nodes > 1:
             member_obstacle = partial(self._find_gang_member_obstacle, item=item)
@@ -341,7 +341,7 @@ class SchedulingExplainer:
             )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._pick_pending_item_per_queue())
-        test_limits = list(limited_tests(state))
+        test_limits = list(explain_tests_at_game_limit(state))
         if not waiting:
             text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
@@ -401,7 +401,7 @@ def _sample_evenly(values: Sequence[T]) -> Iterable[T]:
     return islice(values, 0, None, step)
 
 
-def healthy_node_copy(peer: Peer) -> Peer:
+def copy_node_as_healthy(peer: Peer) -> Peer:
     """Return a copy of a node as if it were healthy and no other process used its GPUs or disk."""
     gpus = tuple(replace(gpu, fault="", foreign_bytes=0) for gpu in peer.facts.gpus)
     facts = replace(peer.facts, not_ready="", gpus=gpus, disk_free_bytes=peer.facts.disk_bytes)

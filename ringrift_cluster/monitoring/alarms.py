@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
-from ringrift_cluster.monitoring.failed_starts import failed_start_alarms
+from ringrift_cluster.monitoring.failed_starts import find_failed_start_alarms
 from ringrift_cluster.monitoring.kept import TtlCache
-from ringrift_cluster.monitoring.late_work import late_work_alerts
+from ringrift_cluster.monitoring.late_work import find_late_work_alerts
 from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
@@ -16,8 +16,8 @@ from statemachine.state import State
 def all_alarms(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
     return (
-        *late_work_alerts(state),
-        *failed_start_alarms(state),
+        *find_late_work_alerts(state),
+        *find_failed_start_alarms(state),
         *current.active_alarms(state),
         *idle_gpus.idle_gpu_alarms(state),
     )
@@ -36,4 +36,6 @@ class AlertSummaryCache:
         self._cache = TtlCache[AlertSummary]()
 
     def of(self, state: State) -> AlertSummary:
-        return self._cache.get(state, "", lambda: AlertSummary(SchedulingExplainer(state).stalled(), all_alarms(state)))
+        return self._cache.get(
+            state, "", lambda: AlertSummary(SchedulingExplainer(state).explain_stalled_queue(), all_alarms(state))
+        )

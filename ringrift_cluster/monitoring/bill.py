@@ -22,7 +22,7 @@ class JobCharge(NamedTuple):
     unmetered: Cost
 
 
-def job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
+def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> JobCharge:
     """Return the cost of a job within a time range."""
     cost = costs.job_cost(state, job, since_ms, end_ms)
     periods = prices.price_periods(state, job.peer)
@@ -42,7 +42,7 @@ def _scale_machine_time(cost: Cost, units: int) -> Cost:
     return cost if units == 1 else Cost(cost.machine_ms * units, cost.cent_ms, cost.unpriced_ms * units)
 
 
-def node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: int, end_ms: int) -> NodeCost:
+def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: int, end_ms: int) -> NodeCost:
     """Return a machine's bill within a time range. `charges` are those of its jobs in the same range."""
     bill = costs.sum_costs([_uptime_cost(state, name, since_ms, end_ms), *(charge.unmetered for charge in charges)])
     used = costs.sum_costs(charge.used for charge in charges)

@@ -16,7 +16,7 @@ MAX_NODES = 250
 MAX_CONFIGS = 64
 
 
-def state_metrics(state: State) -> dict[str, float]:
+def collect_state_metrics(state: State) -> dict[str, float]:
     """Return the metrics that can be read directly from the cluster state. Runs in O(nodes + active jobs)."""
     overview = queries.cluster_overview(state)
     metrics: dict[str, float] = {

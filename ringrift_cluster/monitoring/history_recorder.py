@@ -13,10 +13,10 @@ from ringrift_cluster.monitoring import trends
 from ringrift_cluster.monitoring.figures import (
     MAX_CONFIGS,
     champion_rating_metrics,
+    collect_state_metrics,
     counter_series_name,
     cumulative_game_counters,
     hourly_rates,
-    state_metrics,
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.ratings import RatingCache
@@ -73,7 +73,7 @@ class HistoryRecorder:
         def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
             champions = list(state.index.champions)[:MAX_CONFIGS]
             return (
-                state_metrics(state),
+                collect_state_metrics(state),
                 cumulative_game_counters(state),
                 [config_results(state, name) for name in champions],
             )
@@ -99,4 +99,4 @@ class HistoryRecorder:
     def _compute_trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
         day = self._store.read(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
-        return trends.trend_alerts(recent, day)
+        return trends.find_trend_alerts(recent, day)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, healthy_node_copy
+from ringrift_cluster.diagnostics.why import MAX_ITEMS, SchedulingExplainer, copy_node_as_healthy
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine.alarms.current import MAX_EXPLAINED
 from statemachine.query_results import Alarm
@@ -19,7 +19,7 @@ from statemachine.work.project_versions import programs_missing_on_nodes
 STARVED_FACTOR = 10
 
 
-def late_work_alerts(state: State) -> tuple[Alarm, ...]:
+def find_late_work_alerts(state: State) -> tuple[Alarm, ...]:
     """Return alerts for stalled work types, starved game configs, and job templates that no node can run."""
     reasons = SchedulingExplainer(state)
     alarms = (*_find_stalled_work_alarms(state, reasons), *_find_starved_config_alarms(state, reasons))
@@ -35,7 +35,7 @@ def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
         if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
             obstacles = [
-                placement_obstacle(healthy_node_copy(entry), "", needs, (), state.limits, missing) for entry in peers
+                placement_obstacle(copy_node_as_healthy(entry), "", needs, (), state.limits, missing) for entry in peers
             ]
             reason = next((entry.detail for entry in obstacles if entry is not None and entry.code == "program"), "")
             if reason and None not in obstacles:

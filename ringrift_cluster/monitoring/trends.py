@@ -41,7 +41,7 @@ def hours_until_zero(values: Sequence[float | None]) -> float | None:
     return float(samples[-1]) / -slope
 
 
-def trend_alerts(recent: Series, day: Series) -> tuple[Alarm, ...]:
+def find_trend_alerts(recent: Series, day: Series) -> tuple[Alarm, ...]:
     """Return the alerts for predicted problems, most urgent first."""
     return (
         *_forecast_disk_and_memory_alarms(recent),

@@ -12,7 +12,7 @@ import signal
 FORWARDED = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2})
 
 
-def continue_under_init() -> None:
+def fork_under_minimal_init() -> None:
     """Fork and return in the child. The parent forwards signals, reaps orphans and exits with the child's code."""
     awaited = FORWARDED | {signal.SIGCHLD}
     previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)

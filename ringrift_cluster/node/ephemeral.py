@@ -28,7 +28,7 @@ def last_job_start_ms(config: NodeConfig, now_s: float) -> int:
     return int(1000 * (handover_s - closing_s))
 
 
-async def watch_lifetime(
+async def shut_down_when_expired_or_idle(
     config: NodeConfig, shutdown: NodeShutdown, job_activity: Callable[[], tuple[int, int]]
 ) -> None:
     """Start the shutdown at the time limit or after the idle time. A node that cannot join counts as idle.

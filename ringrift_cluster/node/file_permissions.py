@@ -15,7 +15,7 @@ PRIVATE_DIRECTORIES = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "pro
 PRIVATE_PATTERNS = (*PRIVATE_DIRECTORIES, "raft", "raft.*", "ledger.sqlite*", "history.sqlite*", f"{OWN_TOKEN_FILE}*")
 
 
-def make_private(data_dir: Path) -> None:
+def restrict_data_dir_permissions(data_dir: Path) -> None:
     """Create missing subdirectories with mode 700, and remove group and other permissions from existing private paths.
 
     The mode of the data directory itself is not changed, because it may also contain unrelated files. Raises OSError.

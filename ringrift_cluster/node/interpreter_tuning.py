@@ -26,14 +26,14 @@ TLS_BUFFER_BYTES = 32 * 1024
 def tune() -> None:
     """Apply the tuning. Call this once, after all modules have been imported."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    prepare_decoders()
+    initialize_msgspec_types()
     gc.set_threshold(GC_YOUNG_THRESHOLD, *gc.get_threshold()[1:])
     httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
     exclude_objects_from_gc()
 
 
-def prepare_decoders() -> list[type[msgspec.Struct]]:
+def initialize_msgspec_types() -> list[type[msgspec.Struct]]:
     """Initialize msgspec's type information for every Struct before any thread starts, and return those types.
 
     msgspec initializes a type on first use. Version 0.22 crashes with a null pointer if a second thread decodes the

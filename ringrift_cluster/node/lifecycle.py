@@ -181,7 +181,7 @@ async def stop_on_parent_exit(shutdown: NodeShutdown, parent: int) -> None:
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
-async def watch_follower(
+async def check_follower_periodically(
     config: NodeConfig,
     shutdown: NodeShutdown,
     learner_log: LearnerReplica,

@@ -35,15 +35,15 @@ from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning, rejoin
 from ringrift_cluster.node.divergence_check import DivergenceCheck
 from ringrift_cluster.node.doctor.reports import Doctor
-from ringrift_cluster.node.ephemeral import watch_lifetime
+from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
 from ringrift_cluster.node.leadership import LeadershipComponent
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
     NodeShutdown,
+    check_follower_periodically,
     detect_self_follow,
     handle_sighup,
     stop_on_parent_exit,
-    watch_follower,
 )
 from ringrift_cluster.node.local_agent import NodeAgents, make_agents
 from ringrift_cluster.node.parts import (
@@ -63,10 +63,10 @@ from ringrift_cluster.node.parts import (
 from ringrift_cluster.node.role import (
     LearnerReplica,
     NodeRole,
-    known_voters,
+    build_voter_config,
+    load_known_voter_urls,
     raft_address,
     save_voter_urls,
-    voter_config,
     voter_urls,
     voters_to_follow,
 )
@@ -139,7 +139,7 @@ class Node:
 
     async def run(self) -> int:
         """Run until the node shuts down, and return the exit code. Raises SetupError."""
-        lifetime = asyncio.create_task(watch_lifetime(self.config, self.shutdown, self._job_activity))
+        lifetime = asyncio.create_task(shut_down_when_expired_or_idle(self.config, self.shutdown, self._job_activity))
         try:
             with handle_sighup(self._reload_certificates):
                 return await self._set_up_and_serve()
@@ -178,7 +178,7 @@ class Node:
             raise SetupError(str(error)) from error
         self._tls = _load_tls(config)
         verify = self._tls.http_client if self._tls is not None else True
-        voters = [*known_voters(config).values(), *(m.url for m in config.voters)]
+        voters = [*load_known_voter_urls(config).values(), *(m.url for m in config.voters)]
         self._auth = credentials.NodeAuth(
             config.node_id,
             self._token,
@@ -247,7 +247,7 @@ class Node:
         loop = asyncio.get_running_loop()
         replica = self.learner_log.take()
         if replica is None:
-            replica = RaftReplica.start(voter_config(self.config, self._tls, joins=False))
+            replica = RaftReplica.start(build_voter_config(self.config, self._tls, joins=False))
 
         def on_halt(message: str) -> None:
             loop.call_soon_threadsafe(self._handle_voter_halt, replica, message)
@@ -350,7 +350,9 @@ class Node:
         config, shutdown = self.config, self.shutdown
         agents = self._agents = make_agents(config, replica, replica.record, http)
         services = self._build_api_services(replica, replica, agents, http)
-        checks = partial(watch_follower, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id)
+        checks = partial(
+            check_follower_periodically, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id
+        )
 
         yield from self._create_common_components(replica, services)
         yield StallMonitor(services, None)
@@ -358,7 +360,9 @@ class Node:
         yield NodeComponent(numbers=replica.metrics)
         yield EssentialTask("follower", checks)
         if self._auth.joined:
-            yield SupervisedTask("rejoin", partial(rejoin.watch_token, config, self._auth, replica, http))
+            yield SupervisedTask(
+                "rejoin", partial(rejoin.rejoin_when_token_is_unknown, config, self._auth, replica, http)
+            )
         if self.role is NodeRole.FOLLOWER:
             yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
         yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)

@@ -24,11 +24,11 @@ from ringrift_cluster.config.ephemeral import keep_temporary_dir_across_restart
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_node_id
 from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.disk_wait import wait_for_disk
-from ringrift_cluster.node.file_permissions import make_private
+from ringrift_cluster.node.file_permissions import restrict_data_dir_permissions
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from ringrift_cluster.node.network_file_systems import check_data_dir_mount
 from ringrift_cluster.node.node import Node, SetupError
-from ringrift_cluster.node.role import NodeRole, archive_raft_directory, role_at_start
+from ringrift_cluster.node.role import NodeRole, archive_raft_directory, determine_initial_role
 from ringrift_cluster.raft import recovery
 from ringrift_cluster.raft.errors import PortTaken, RaftError, VoterRemoved
 from ringrift_cluster.security.tls import TlsError
@@ -43,14 +43,14 @@ def serve(config: NodeConfig) -> int:
     interpreter_tuning.tune()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
-        outcome = _run_with_address(config)
+        outcome = _run_or_wait_for_address(config)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
     if outcome.restart:
         if config.is_data_dir_temporary:
             keep_temporary_dir_across_restart(config.data_dir)
-        return _restart()
+        return _reexecute_process()
     if config.is_data_dir_temporary and outcome.is_handed_over:
         shutil.rmtree(config.data_dir, ignore_errors=True)
     return outcome.code
@@ -66,7 +66,7 @@ class NodeExitResult(NamedTuple):
     is_handed_over: bool = False
 
 
-def _run_with_address(config: NodeConfig) -> NodeExitResult:
+def _run_or_wait_for_address(config: NodeConfig) -> NodeExitResult:
     """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
     has_listened = address_wait.has_bound_address_before(config, has_run=_is_data_dir_used(config.data_dir))
     try:
@@ -101,7 +101,7 @@ def _run_with_disk_recovery(config: NodeConfig) -> NodeExitResult:
         raise SetupError(message) from error  # Without free file descriptors, the node cannot even wait.
 
 
-def _restart() -> int:
+def _reexecute_process() -> int:
     """Re-execute this process, keeping its PID so that the service manager still tracks it.
 
     Return an exit code only if the exec fails. The exec closes all open files. Job shims remain children of the
@@ -128,7 +128,7 @@ def _lock_data_dir(config: NodeConfig) -> Iterator[None]:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = stack.enter_context((path / "lock").open("a+b"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            make_private(path)
+            restrict_data_dir_permissions(path)
             recovery.finish_interrupted_recovery(path)
             store_node_id(path, config.node_id)
             if config.ca_text and config.tls is not None:
@@ -180,7 +180,7 @@ def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
 
 async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) -> NodeExitResult:
     """Run the node, and start it again in the new role whenever the cluster changes its role. Raises SetupError."""
-    role, learner_log = role_at_start(config), None
+    role, learner_log = determine_initial_role(config), None
     while True:
         # Duplicate the socket because the server closes it. New connections queue until the next server starts.
         server_socket = listener.dup()

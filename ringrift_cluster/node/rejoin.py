@@ -11,7 +11,7 @@ import httpx
 from ringrift_cluster.client.errors import problem_of
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node import credentials
-from ringrift_cluster.node.role import known_voters
+from ringrift_cluster.node.role import load_known_voter_urls
 from ringrift_cluster.replication.follower_replica import WARN_AFTER_FAILURES, FollowerReplica
 
 log = logging.getLogger("ringrift.credentials")
@@ -21,7 +21,7 @@ CHECK_INTERVAL_S = 2.0
 RETRY_INTERVAL_S = 60.0
 
 
-async def watch_token(
+async def rejoin_when_token_is_unknown(
     config: NodeConfig, auth: credentials.NodeAuth, replica: FollowerReplica, http: httpx.AsyncClient
 ) -> None:
     """Check the node's token whenever replication keeps failing, until cancelled.
@@ -32,12 +32,12 @@ async def watch_token(
         await asyncio.sleep(CHECK_INTERVAL_S)
         if replica.failures < WARN_AFTER_FAILURES:
             continue
-        voters = await voters_without_token(http, known_voters(config))
+        voters = await find_voters_rejecting_token(http, load_known_voter_urls(config))
         if voters and not await replace_token(config, auth, http, voters):
             await asyncio.sleep(RETRY_INTERVAL_S)
 
 
-async def voters_without_token(http: httpx.AsyncClient, voters: Mapping[str, str]) -> dict[str, str]:
+async def find_voters_rejecting_token(http: httpx.AsyncClient, voters: Mapping[str, str]) -> dict[str, str]:
     """Return the voters that do not know the node's token. The result is empty if any voter knows it."""
     rejecting = {}
     for voter, url in voters.items():

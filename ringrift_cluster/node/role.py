@@ -41,7 +41,7 @@ class NodeRole(StrEnum):
     LEARNER = "learner"
 
 
-def role_at_start(config: NodeConfig) -> NodeRole:
+def determine_initial_role(config: NodeConfig) -> NodeRole:
     """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
     paths = DataDir(config.data_dir)
     with contextlib.suppress(JournalNeverWritten):
@@ -82,7 +82,7 @@ def save_voter_urls(data_dir: Path, urls: Mapping[str, str]) -> None:
     write_atomically(data_dir / _VOTERS_FILE, msgspec.json.encode(dict(urls)))
 
 
-def known_voters(config: NodeConfig) -> dict[str, str]:
+def load_known_voter_urls(config: NodeConfig) -> dict[str, str]:
     """Return the URLs of the other voters, from --cluster and from `save_voter_urls`. Raises SettingsError."""
     saved_urls: dict[str, str] = {}
     path = config.data_dir / _VOTERS_FILE
@@ -99,7 +99,7 @@ def known_voters(config: NodeConfig) -> dict[str, str]:
 
 def voters_to_follow(config: NodeConfig) -> dict[str, str]:
     """Return the voters that a follower contacts until it learns the current voter list. Raises SettingsError."""
-    urls = known_voters(config)
+    urls = load_known_voter_urls(config)
     if not urls:
         raise SettingsError(
             f"This node is a follower, but --cluster lists only {config.node_id}; add the address of a voter."
@@ -114,7 +114,7 @@ def voter_urls(replica: Replica, first: Iterable[Member]) -> dict[str, str]:
     return {node: url for node, url in urls.items() if node != own_id}
 
 
-def voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins: bool) -> VoterConfig:
+def build_voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins: bool) -> VoterConfig:
     """Build this node's Raft configuration. If `joins` is true, the existing cluster's log defines the voters."""
     initial_voters = () if joins or config.node_id not in {m.id for m in config.voters} else config.voters
     secret = config.cluster_secret.get_secret_value().encode() if config.cluster_secret else None
@@ -158,7 +158,9 @@ class LearnerReplica:
         async with self._starting:
             if self.log is None or self.log.status().halted is not None:
                 try:
-                    self.log = await asyncio.to_thread(RaftReplica.start, voter_config(self._config, tls, joins=True))
+                    self.log = await asyncio.to_thread(
+                        RaftReplica.start, build_voter_config(self._config, tls, joins=True)
+                    )
                 except RaftError as error:
                     raise ChangeRefused(f"{self._config.node_id} cannot start its Raft log: {error}") from error
             return self.log

@@ -19,7 +19,7 @@ from typing import Protocol
 from ringrift_cluster.connections.listener import (
     PendingConnection,
     PendingConnections,
-    aborted_on_cancel,
+    abort_connection_on_cancel,
     accept_connections,
     create_server_transport,
 )
@@ -345,7 +345,7 @@ class Transport:
         protocol = LinkProtocol()
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                with aborted_on_cancel(protocol):
+                with abort_connection_on_cancel(protocol):
                     return await asyncio.get_running_loop().create_connection(lambda: protocol, host, port, ssl=tls)
         except NO_TLS_ERRORS:
             if tls is None or not self._security.clear_too:

@@ -146,7 +146,7 @@ class LogBroadcaster:
             raise Problem(
                 protocol.OTHER_CLUSTER, f"this node belongs to cluster {status.cluster_id}, not {stream.cluster}"
             )
-        available = entries_after(self._source, stream.index, stream.chain)
+        available = read_entries_after(self._source, stream.index, stream.chain)
         if self._broadcast_group:
             # Stop at the position of the broadcast group so that the follower can join the group.
             available = [entry for entry in available if entry.index <= self._index]
@@ -348,7 +348,7 @@ class LogBroadcaster:
         )
 
 
-def entries_after(source: ReplicationSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
+def read_entries_after(source: ReplicationSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
     """Return the entries after a log position, oldest first. Raises Problem if the follower needs a snapshot."""
     entries = source.feed_since(index - 1, _MAX_ENTRIES_PER_READ) if index > 0 else None
     if entries and entries[0].index == index:

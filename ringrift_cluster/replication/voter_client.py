@@ -16,8 +16,8 @@ from ringrift_cluster.connections.voters import (
     CONNECT_TIMEOUT_S,
     VoterConnection,
     describe_voter_error,
+    enforce_response_deadline,
     read_response_body,
-    response_deadline,
 )
 from ringrift_cluster.protocol.http_errors import describe_error
 from ringrift_cluster.protocol.problems import Problem, ProblemDocument, read_problem
@@ -162,5 +162,5 @@ def _build_request_error(voter: str, status: int, problem: ProblemDocument) -> V
 
 
 async def _read_error_response(response: httpx.Response) -> ProblemDocument:
-    async with response_deadline(MESSAGE_TIMEOUT_S):
+    async with enforce_response_deadline(MESSAGE_TIMEOUT_S):
         return read_problem(await read_response_body(response))

@@ -193,7 +193,7 @@ def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
     )
 
 
-def certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) -> str:
+def find_certificate_problem(cert: bytes, authorities: bytes, now: dt.datetime) -> str:
     """Return why nodes that trust `authorities` would reject the first certificate in `cert`, or an empty string.
 
     The certificate must be signed by a trusted CA or by another certificate in the same file. Raises CertificateError.
@@ -257,7 +257,7 @@ def _build_subject_alt_name(host: str) -> x509.GeneralName:
         raise CertificateError(f"{host!r} is neither a host name nor an IP address") from error
 
 
-def pem_format_hint(data: bytes) -> str:
+def explain_invalid_pem(data: bytes) -> str:
     """Return an error message suffix that explains why a certificate or key is not valid PEM, or an empty string."""
     if data.startswith(b"\x30\x82"):
         return "; the file is in binary (DER) format, so convert it to PEM with openssl"
@@ -272,14 +272,14 @@ def _load_certificate(cert: bytes) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(cert)
     except ValueError as error:
-        raise CertificateError(f"the file does not contain a PEM certificate{pem_format_hint(cert)}") from error
+        raise CertificateError(f"the file does not contain a PEM certificate{explain_invalid_pem(cert)}") from error
 
 
 def _load_key(key: bytes) -> ec.EllipticCurvePrivateKey:
     try:
         private_key = serialization.load_pem_private_key(key, password=None)
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"the file does not contain an unencrypted PEM key{pem_format_hint(key)}") from error
+        raise CertificateError(f"the file does not contain an unencrypted PEM key{explain_invalid_pem(key)}") from error
     if not isinstance(private_key, ec.EllipticCurvePrivateKey):
         raise CertificateError("the CA key is not an elliptic curve key")
     return private_key

@@ -27,9 +27,9 @@ from ringrift_cluster.security import certs
 from ringrift_cluster.security.certs import (
     CertificateError,
     CertificateInfo,
-    certificate_problem,
+    explain_invalid_pem,
+    find_certificate_problem,
     node_identity_from_uris,
-    pem_format_hint,
     read_certificate,
 )
 from ringrift_cluster.security.trust import revocation_list_path
@@ -275,7 +275,7 @@ class NodeTlsContexts:
             context.load_cert_chain(cert, key)
         except ssl.SSLError as error:
             for path in (cert, key):
-                if path is not None and (hint := pem_format_hint(path.read_bytes())):
+                if path is not None and (hint := explain_invalid_pem(path.read_bytes())):
                     raise TlsError(f"{path} is not a valid PEM file{hint}") from error
             raise TlsError(
                 f"{cert} and {key} are not a matching certificate and key ({error.reason or error})"
@@ -291,7 +291,7 @@ class NodeTlsContexts:
         try:
             text = cert.read_bytes()
             certificate = read_certificate(text, now)
-            problem = certificate_problem(text, self.files.ca.read_bytes(), now)
+            problem = find_certificate_problem(text, self.files.ca.read_bytes(), now)
         except OSError as error:
             file_error = diagnose_error(cert, error)
             raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
@@ -372,7 +372,7 @@ def _read_revocations(ca: Path) -> certs.RevocationLists:
 
 
 def _missing_ca_error(ca: Path) -> TlsError:
-    return TlsError(f"{ca} does not contain a PEM CA certificate{pem_format_hint(ca.read_bytes())}")
+    return TlsError(f"{ca} does not contain a PEM CA certificate{explain_invalid_pem(ca.read_bytes())}")
 
 
 def _load_ca(context: ssl.SSLContext, ca: Path) -> None:

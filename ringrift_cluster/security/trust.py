@@ -37,7 +37,7 @@ def temporary_ca_file(text: str) -> Path:
     return path
 
 
-def ca_only_client_context(ca: Path) -> ssl.SSLContext | None:
+def make_client_context_without_crl(ca: Path) -> ssl.SSLContext | None:
     """Return a client context that trusts `ca`, or None if the caller must use `tls.client_context` instead.
 
     The full implementation is needed if a revocation list exists, or to report why `ca` cannot be loaded.

@@ -27,7 +27,7 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.figures import state_metrics
+from ringrift_cluster.monitoring.figures import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.matches import RecordMatch
@@ -157,7 +157,7 @@ async def costs(size: Size, only: str) -> dict[str, Cost]:
 def _policies() -> Iterator[tuple[str, Callable[[State], object]]]:
     yield from ((f"policy {name}", policy) for name, (policy, _) in POLICIES.items())
     yield "alarms", active_alarms
-    yield "figures of a minute", state_metrics
+    yield "figures of a minute", collect_state_metrics
 
 
 def main() -> None:

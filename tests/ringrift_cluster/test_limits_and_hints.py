@@ -59,7 +59,9 @@ def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.Monk
     peers = dict(cluster.state.peers.items())
     peers["a"] = replace(peers["a"], status=PeerStatus.DEAD)
     monkeypatch.setattr(cluster.state, "peers", peers)
-    assert [name for name in figures.state_metrics(cluster.state) if name.startswith("node/")] == ["node/b/jobs"]
+    assert [name for name in figures.collect_state_metrics(cluster.state) if name.startswith("node/")] == [
+        "node/b/jobs"
+    ]
 
 
 def test_terminate_names_only_the_settings_that_block_it():

@@ -12,7 +12,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.bill import JobCharge, job_charge, node_bill
+from ringrift_cluster.monitoring.bill import JobCharge, compute_job_charge, compute_node_bill
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
 from statemachine.evaluation.elo import best_ranking_per_model, config_results
@@ -60,7 +60,11 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
         return _chunks([name for name, job in jobs if not job.finished_at_ms or job.finished_at_ms > since_ms])
 
     def job_charges(state: State, names: Iterable[str]) -> list[JobCharge]:
-        return [job_charge(state, job, since_ms, end_ms) for name in names if (job := state.jobs.get(name)) is not None]
+        return [
+            compute_job_charge(state, job, since_ms, end_ms)
+            for name in names
+            if (job := state.jobs.get(name)) is not None
+        ]
 
     charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
     costs_by_key: dict[tuple[str, str], list[Cost]] = defaultdict(list)
@@ -75,7 +79,7 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
         return _chunks([*{*state.peers, *state.prices, *charges_by_node}])
 
     def node_bills(state: State, names: Iterable[str]) -> list[NodeCost]:
-        return [node_bill(state, name, charges_by_node.get(name, ()), since_ms, end_ms) for name in names]
+        return [compute_node_bill(state, name, charges_by_node.get(name, ()), since_ms, end_ms) for name in names]
 
     bills = await read_state_per_key(call, node_names, node_bills, query)
     nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]

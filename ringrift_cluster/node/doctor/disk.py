@@ -42,7 +42,7 @@ MIN_FREE_INODES = 50_000
 MOVE_DATA_DIR_FIX = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
 
 
-def check_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> DoctorCheck:
+def check_free_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> DoctorCheck:
     """Compare a disk's free space with the threshold below which a node accepts no jobs."""
     if shortage := floor.low_disk_message(disk.free_bytes, disk.total_bytes):
         fix = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"

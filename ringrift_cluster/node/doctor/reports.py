@@ -31,7 +31,7 @@ from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node.doctor import disk, gpus, jobs
 from ringrift_cluster.node.doctor.network import VoterAddress, check_network
 from ringrift_cluster.node.local_agent import NodeAgents
-from ringrift_cluster.node.role import known_voters, voter_urls
+from ringrift_cluster.node.role import load_known_voter_urls, voter_urls
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
 from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.replica import Replica
@@ -90,7 +90,7 @@ class Doctor:
             detail = f"the gateway {gateway} has no SSH connection to {name}"
             fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
             return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
-        space = disk.check_space(agent.context.driver.disks()[0], self._agents.disk_floor, name)
+        space = disk.check_free_space(agent.context.driver.disks()[0], self._agents.disk_floor, name)
         return [*await _check_agent(agent), space]
 
 
@@ -115,7 +115,7 @@ def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[Do
     except OSError as error:
         fix = "mount the disk of the data directory, or correct data_dir, and restart the node"
         return [DoctorCheck("disk", CheckStatus.FAILED, f"{directory}: {error.strerror}", fix)]
-    space = disk.check_space(DiskSpace(usage.free, usage.total), floor, str(directory))
+    space = disk.check_free_space(DiskSpace(usage.free, usage.total), floor, str(directory))
     return [space, *disk.check_file_system(directory, is_voter=is_voter)]
 
 
@@ -133,7 +133,10 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
         config = load_node_config(flags, file)
         node_id, is_voter = config.node_id, config.is_voter
         raft = {member.id: member.raft_address for member in config.voters if is_voter}
-        voters = [VoterAddress(name, (url,), raft.get(name, "")) for name, url in sorted(known_voters(config).items())]
+        voters = [
+            VoterAddress(name, (url,), raft.get(name, ""))
+            for name, url in sorted(load_known_voter_urls(config).items())
+        ]
         if config.ca_text:
             verify = ssl.create_default_context(cadata=config.ca_text)
         elif config.tls is not None:

@@ -16,7 +16,7 @@ from ringrift_cluster.controllers.experiments.comparison import compare_champion
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.late_work import late_work_alerts
+from ringrift_cluster.monitoring.late_work import find_late_work_alerts
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats
@@ -116,8 +116,8 @@ def test_alerts(snapshot: SnapshotAssertion) -> None:
     alerts = (
         *late(busy(*trainings)),
         *late(busy(item("w", config="hex8_3p", needs=Needs(labels=("x",)))), 9 * LATE_MS),
-        *late_work_alerts(given(template(), node("a"), WITHOUT_PROGRAM).state),
-        *trends.trend_alerts(
+        *find_late_work_alerts(given(template(), node("a"), WITHOUT_PROGRAM).state),
+        *trends.find_trend_alerts(
             {"node/gpu-1/disk_free": shrinking, "node/gpu-1/memory_free": shrinking, "pending": falling(10, -4)},
             {"elo/hex8_2p": [905.0, 780.0], "elo_error/hex8_2p": [20.0, 20.0]},
         ),

@@ -299,15 +299,17 @@ def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
 
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster = given()
-    assert SchedulingExplainer(cluster.state).stalled() is None
+    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
     cluster.do(claimable("w1"))
-    found = SchedulingExplainer(cluster.state).stalled()
+    found = SchedulingExplainer(cluster.state).explain_stalled_queue()
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
     cluster.do(item("w2"), claimed("c1"))
-    assert SchedulingExplainer(cluster.state).stalled() is None
+    assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
     for before in ((), (claimable("w0"),)):
-        assert SchedulingExplainer(placed(node("a"), *before).state).stalled() is None, "one starts in a moment"
+        assert SchedulingExplainer(placed(node("a"), *before).state).explain_stalled_queue() is None, (
+            "one starts in a moment"
+        )
 
 
 def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:

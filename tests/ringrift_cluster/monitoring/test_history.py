@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.figures import state_metrics
+from ringrift_cluster.monitoring.figures import collect_state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, mean_per_interval
 from statemachine.commands.jobs import CompleteJob
@@ -72,7 +72,7 @@ def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
     for name, load in (("new", MachineLoad(40, 2**30)), ("old", None)):
         cluster.apply(JoinPeer(name, 1, "boot", "follower", f"http://{name}:1", PeerFacts()))
         cluster.apply(RecordHeartbeats((Beat(name, 1, load=load),)))
-    found = state_metrics(cluster.state)
+    found = collect_state_metrics(cluster.state)
     assert (found["node/new/cpu_busy"], found["node/new/memory_free"]) == (40, 2**30)
     assert not {"node/old/cpu_busy", "node/old/memory_free"} & set(found)
 
@@ -165,12 +165,12 @@ def falling(first: float, step: float, count: int = 18) -> list[float | None]:
 
 
 def kinds(recent: trends.Series, day: trends.Series | None = None) -> list[str]:
-    return [alarm.kind for alarm in trends.trend_alerts(recent, day or {})]
+    return [alarm.kind for alarm in trends.find_trend_alerts(recent, day or {})]
 
 
 def test_a_disk_that_will_be_full_within_four_hours_is_an_alarm() -> None:
     gib = 2.0**30
-    (alarm,) = trends.trend_alerts({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)}, {})
+    (alarm,) = trends.find_trend_alerts({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)}, {})
     assert alarm.kind == "disk_filling"
     assert "site/gpu-1" in alarm.sentence
     assert 1.3 in numbers_in(alarm.sentence)
@@ -188,14 +188,14 @@ def test_a_queue_that_only_grows_is_an_alarm() -> None:
 
 def test_a_champion_that_is_rated_lower_than_a_day_ago_is_an_alarm() -> None:
     day = {"elo/hex8_2p": [900.0, 905.0, None, 780.0], "elo_error/hex8_2p": [20.0, 20.0, None, 20.0]}
-    (alarm,) = trends.trend_alerts({}, day)
+    (alarm,) = trends.find_trend_alerts({}, day)
     assert alarm.kind == "strength_falling"
     assert {780, 125} <= numbers_in(alarm.sentence)
     assert kinds({}, day | {"elo_error/hex8_2p": [60.0] * 4}) == []
 
 
 async def test_what_a_trend_warns_of_is_among_the_alarms(services: Services) -> None:  # noqa: F811
-    services.trends = lambda: trends.trend_alerts({"pending": falling(10, -4)}, {})
+    services.trends = lambda: trends.find_trend_alerts({"pending": falling(10, -4)}, {})
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
         alarms = (await client.get("/status")).json()["alarms"]

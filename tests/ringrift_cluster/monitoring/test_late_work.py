@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.diagnostics.why import MAX_ITEMS
-from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, late_work_alerts
+from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, find_late_work_alerts
 from ringrift_cluster.scheduler.placement import STARVATION_THRESHOLD_MS
 from statemachine import settings as st
 from statemachine.commands.artifacts import RegisterArtifact
@@ -38,13 +38,13 @@ LATE_MS = st.Timing().alarm_after_ms
 
 def late(cluster: Cluster, more_ms: int = 0) -> tuple[Alarm, ...]:
     cluster.after(LATE_MS + more_ms, beating=tuple(cluster.state.peers))
-    return late_work_alerts(cluster.state)
+    return find_late_work_alerts(cluster.state)
 
 
 def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
     cluster = given(template(), node("a", slots=1), item("s"), bound("s", "a"), started("s"))
     cluster.do(item("t1", "training", template="run"), item("t2", "training", config="hex8_3p", template="run"))
-    assert late_work_alerts(cluster.state) == ()
+    assert find_late_work_alerts(cluster.state) == ()
     (alarm,) = late(cluster)
     assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == ("stalled", "training", 2, LATE_MS)
     assert {2, 5} <= numbers_in(alarm.headline)
@@ -73,7 +73,7 @@ def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     cluster = busy()
     assert late(cluster) == ()
     cluster.do(completed("s"))
-    assert late_work_alerts(cluster.state) == ()
+    assert find_late_work_alerts(cluster.state) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
 
 
@@ -98,10 +98,10 @@ def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: Cluster
 def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None:
     lacks = Beat("a", 1, programs={"run": "/opt/tree"})
     cluster = given(template(), node("a"), node("b", slots=0), RecordHeartbeats((lacks,)))
-    (alarm,) = late_work_alerts(cluster.state)
+    (alarm,) = find_late_work_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_program", 1)
     assert "/opt/tree" in alarm.sentence
-    assert not late_work_alerts(cluster.when(node("c")).state)
+    assert not find_late_work_alerts(cluster.when(node("c")).state)
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:
@@ -127,7 +127,7 @@ def test_the_longest_wait_comes_first_and_only_some_are_explained() -> None:
 def test_the_first_of_each_config_is_looked_at() -> None:
     cluster = given(claimable("new", config="hex8_3p", priority=90)).after(LATE_MS // 2)
     cluster.do(claimable("late"))
-    (alarm,) = late_work_alerts(cluster.after(LATE_MS // 2).state)
+    (alarm,) = find_late_work_alerts(cluster.after(LATE_MS // 2).state)
     assert (alarm.count, alarm.waited_ms) == (2, LATE_MS)
     cluster = given(claimable("again"), claimed("c1", "worker"), claimable("old", config="hex8_3p")).after(5_000)
     cluster.do(failed("again", "stopped"))
@@ -166,6 +166,6 @@ def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm()
     assert all(name in alarm.sentence for name in ("hex8_3p", "w3"))
     assert [(r.code, r.count) for r in alarm.reasons] == [("label", 1)]
     cluster.do(CancelWork("w3"))
-    assert "w4" in late_work_alerts(cluster.state)[0].sentence
+    assert "w4" in find_late_work_alerts(cluster.state)[0].sentence
     cluster.do(PauseCluster(True, "a test"))
-    assert late_work_alerts(cluster.state) == ()
+    assert find_late_work_alerts(cluster.state) == ()

@@ -54,7 +54,7 @@ def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
     config.with_port = lambda port: config
     hangup_handler = signal.getsignal(signal.SIGHUP)
     try:
-        return process._run_with_address(config)
+        return process._run_or_wait_for_address(config)
     finally:
         signal.signal(signal.SIGHUP, hangup_handler)
 

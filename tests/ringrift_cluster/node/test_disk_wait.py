@@ -24,7 +24,7 @@ BEGUN_ANEW = 99
 
 @pytest.fixture
 def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeConfig:
-    monkeypatch.setattr(process, "_restart", lambda: BEGUN_ANEW)
+    monkeypatch.setattr(process, "_reexecute_process", lambda: BEGUN_ANEW)
     monkeypatch.setattr(process.log_format, "configure", lambda *_: None)
     monkeypatch.setattr(process.interpreter_tuning, "tune", lambda: None)
     monkeypatch.setattr(disk_wait, "POLL_INTERVAL_S", 0.02)
@@ -37,7 +37,7 @@ def refuse(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
     def fails(*_: Any) -> None:
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(process, "make_private", fails)
+    monkeypatch.setattr(process, "restrict_data_dir_permissions", fails)
 
 
 def test_a_node_on_a_full_disk_answers_why_until_there_is_room(

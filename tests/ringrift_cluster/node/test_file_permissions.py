@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.clones import LOCATION_FILE
-from ringrift_cluster.node.file_permissions import PRIVATE_PATTERNS, make_private
+from ringrift_cluster.node.file_permissions import PRIVATE_PATTERNS, restrict_data_dir_permissions
 from ringrift_cluster.raft.data_dir import DataDir
 from tests.support.cluster import NodeProcess, eventually, free_ports
 
@@ -23,12 +23,12 @@ def test_loose_permissions_are_tightened_and_reported(tmp_path: Path, caplog: py
         (tmp_path / name).mkdir(mode=0o755)
     for name in ("ledger.sqlite", "ledger.sqlite-wal", "node-token", "notes.txt"):
         (tmp_path / name).touch(mode=0o644)
-    make_private(tmp_path)
+    restrict_data_dir_permissions(tmp_path)
     assert open_to_others(tmp_path) == {"notes.txt"}, "what is not the node's is left alone"
     closed = {Path(str(record.args[0])).name for record in caplog.records if isinstance(record.args, tuple)}
     assert closed == {"jobs", "raft", "raft.removed-1234", "ledger.sqlite", "ledger.sqlite-wal", "node-token"}
     caplog.clear()
-    make_private(tmp_path)
+    restrict_data_dir_permissions(tmp_path)
     assert not caplog.records
 
 

@@ -54,7 +54,7 @@ for number in range(200):
 
 
 def test_concurrent_first_decoding_of_types_does_not_crash() -> None:
-    code = RACE.replace("KNOW", "interpreter_tuning.prepare_decoders()")
+    code = RACE.replace("KNOW", "interpreter_tuning.initialize_msgspec_types()")
     root = Path(__file__).parents[3]
     ended = subprocess.run([sys.executable, "-c", code], cwd=root, capture_output=True, timeout=120, check=False)
     assert (ended.returncode, ended.stderr) == (0, b"")
@@ -64,7 +64,7 @@ def test_all_types_of_commands_settings_and_results_are_known() -> None:
     class Local(msgspec.Struct):
         number: int
 
-    assert {AddWork, Template, ResultFile, Local} <= set(interpreter_tuning.prepare_decoders())
+    assert {AddWork, Template, ResultFile, Local} <= set(interpreter_tuning.initialize_msgspec_types())
 
 
 def test_a_node_process_holds_no_library_of_the_workloads() -> None:

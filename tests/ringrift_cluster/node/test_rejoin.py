@@ -34,7 +34,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
     config = load_node_config({"node_id": "n", "cluster": "a=a:8770", "data_dir": tmp_path, "join_token": JOIN_TOKEN})
     auth = credentials.NodeAuth("n", None, NEWER_TOKEN, urls.values())
     async with httpx.AsyncClient(transport=cluster.net, auth=auth) as http:
-        assert await rejoin.voters_without_token(http, urls) == urls
+        assert await rejoin.find_voters_rejecting_token(http, urls) == urls
         assert not await rejoin.replace_token(config, auth, http, urls)
         assert "fleet install n" in caplog.text
         assert credentials.read_own_token(tmp_path) == NEWER_TOKEN
@@ -42,7 +42,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
         cluster.leader.run(CreateToken("workers", Scope.JOIN, hash_secret(JOIN_TOKEN)))
         options = FollowerConfig(node_id="n", voters=urls, data_dir=tmp_path, backoff_s=0.001, backoff_cap_s=0.01)
         replica = await FollowerReplica.start(options, http)
-        watcher = asyncio.create_task(rejoin.watch_token(config, auth, replica, http))
+        watcher = asyncio.create_task(rejoin.rejoin_when_token_is_unknown(config, auth, replica, http))
         try:
             assert await replica.applier.wait_until(lambda: replica.status().ready, 30)
         finally:
@@ -52,6 +52,6 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
 
         # Neither a revoked token nor an unreachable voter makes a node join again.
         cluster.leader.run(RevokeToken("node:n"))
-        assert not await rejoin.voters_without_token(http, urls)
+        assert not await rejoin.find_voters_rejecting_token(http, urls)
         cluster.net.take_down("a")
-        assert not await rejoin.voters_without_token(http, urls)
+        assert not await rejoin.find_voters_rejecting_token(http, urls)

@@ -21,7 +21,7 @@ HANDOVER = NodeExitResult(0, restart=False, is_handed_over=True)
 def _isolated_process(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path)})
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    monkeypatch.setattr(process, "_restart", lambda: 0)
+    monkeypatch.setattr(process, "_reexecute_process", lambda: 0)
     monkeypatch.setattr(process.log_format, "configure", lambda *_: None)
     monkeypatch.setattr(process.interpreter_tuning, "tune", lambda: None)
 
@@ -31,7 +31,7 @@ def serve(outcome: NodeExitResult, **flags: Any) -> Path:
     config = load_node_config({**FLAGS, **flags})
     config.data_dir.mkdir(exist_ok=True)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(process, "_run_with_address", lambda _: outcome)
+        patch.setattr(process, "_run_or_wait_for_address", lambda _: outcome)
         process.serve(config)
     return config.data_dir
 

@@ -117,7 +117,9 @@ def test_a_deleted_or_incomplete_interpreter_fails(tmp_path: Path, monkeypatch: 
 
 
 def test_free_space_is_compared_with_the_floor() -> None:
-    checks = [disk.check_space(DiskSpace(free * GIB, 1000 * GIB), FreeSpaceThreshold(), "/data") for free in (21, 19)]
+    checks = [
+        disk.check_free_space(DiskSpace(free * GIB, 1000 * GIB), FreeSpaceThreshold(), "/data") for free in (21, 19)
+    ]
     assert statuses(checks) == [OK, FAILED]
 
 
