@@ -3,7 +3,7 @@
     router = APIRouter(tags=["work"], route_class=ApiRoute)
 
     @router.post("/work/cancel", dependencies=[SUBMIT])
-    async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome: ...
+    async def cancel_work_item(call: CurrentCall, body: Body[Cancel]) -> Outcome: ...
 
 FastAPI only registers the routes and describes them in /openapi.json. This module decodes requests and encodes
 responses with msgspec, because a few voters receive the heartbeats of every node, and FastAPI's request handling is

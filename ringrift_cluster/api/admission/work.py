@@ -194,7 +194,7 @@ class ItemWarningBuilder:
         self._added = {command.work for command in commands}
         self._note_cache: dict[tuple[str, str, str, tuple[str, ...]], str] = {}
 
-    def on(self, command: AddWork) -> str:
+    def get_item_warnings(self, command: AddWork) -> str:
         """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
         if self._state is None:
             return ""

@@ -55,7 +55,7 @@ DEFAULT_GAMES, DEFAULT_ONE_SIDED_GAMES = 1_000, 1_000_000
 
 
 @router.post("/abtest/create", dependencies=[SUBMIT])
-async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
+async def create_abtest(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     """Start an A/B test between two players.
 
     Each player plays both sides of every opening. The A/B test runs in parallel with other evaluations and is not
@@ -66,13 +66,13 @@ async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     player_names = (body.model_a, body.model_b)
     plan_format = Format.FIXED if body.fixed else Format.SEQUENTIAL
     test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
-    sprt = _one_sided_sprt(body)
+    sprt = _build_one_sided_sprt(body)
     games = body.target_games or (DEFAULT_ONE_SIDED_GAMES if sprt else DEFAULT_GAMES)
     command, _ = await start_plan(call, body, body.test_id, player_names, plan_format, games, sprt, **test_options)
-    return _abtest_view(await read_plan(call, command.plan, tests=True))
+    return _build_abtest_view(await read_plan(call, command.plan, tests=True))
 
 
-def _one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
+def _build_one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
     """Convert the requested hypotheses to thousandths. Raises Problem if the request contradicts them."""
     bounds = body.sprt
     if not bounds:
@@ -81,13 +81,13 @@ def _one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
         conflict = "fixed" if body.fixed else "elo"
         raise Problem(Code.INVALID, f"`sprt` cannot be combined with `{conflict}`; remove one of them")
 
-    def thousandths(name: str) -> int:
+    def convert_to_thousandths(name: str) -> int:
         value: float = getattr(bounds, name)
         if not math.isclose(1000 * value, round(1000 * value)):
             raise Problem(Code.INVALID, f"invalid SPRT {name} {value!r}; expected at most three decimal places")
         return round(1000 * value)
 
-    elo0, elo1, alpha, beta = map(thousandths, ("elo0", "elo1", "alpha", "beta"))
+    elo0, elo1, alpha, beta = map(convert_to_thousandths, ("elo0", "elo1", "alpha", "beta"))
     return OneSidedSprt(elo0, elo1, bounds.normalized, alpha, beta)
 
 
@@ -103,7 +103,7 @@ def _describe_winner(plan: Plan, winner: str, names: dict[str, str]) -> str:
     return f"H0 accepted: {names[a]} is less than {test.elo1:+g} {unit} relative to {names[b]}"
 
 
-def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
+def _build_abtest_view(plan_rows: PlanDisplayData) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
     record = PlanScoreboard(plan, plan_rows.results)
     error_rate = spec.error_milli / 1000
@@ -144,21 +144,21 @@ def _abtest_view(plan_rows: PlanDisplayData) -> AbTest:
 
 
 @router.get("/abtest/status", dependencies=[READ])
-async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
+async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
     """Get the status and results of an A/B test.
 
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
 
-    def read_test(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
+    def read_plan_and_counts(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
         plan = find_plan(state, query.test_id, tests=True)
-        return snapshot_plans(state, [plan])[0], _other_counts(state, plan.spec.plan)
+        return snapshot_plans(state, [plan])[0], _sum_non_score_counts(state, plan.spec.plan)
 
-    plan_rows, counts = await read_state(call, read_test, query)
-    return replace(_abtest_view(plan_rows), counts=counts)
+    plan_rows, counts = await read_state(call, read_plan_and_counts, query)
+    return replace(_build_abtest_view(plan_rows), counts=counts)
 
 
-def _other_counts(state: State, test: str) -> dict[str, int]:
+def _sum_non_score_counts(state: State, test: str) -> dict[str, int]:
     """Sum the counts of a test's completed evaluations, except for those that describe the score."""
     totals: Counter[str] = Counter()
     for item in match_evaluations(state, f"{test}/{TEST}"):
@@ -167,34 +167,34 @@ def _other_counts(state: State, test: str) -> dict[str, int]:
 
 
 @router.get("/abtest/history", dependencies=[READ])
-async def history(call: CurrentCall, query: Query[AbTestQuery]) -> SprtHistory:
+async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
 
-    def read_test(state: State) -> tuple[PlanDisplayData, list[Match]]:
+    def read_plan_and_matches(state: State) -> tuple[PlanDisplayData, list[Match]]:
         plan = find_plan(state, query.test_id, tests=True)
         return snapshot_plans(state, [plan])[0], recorded_matches(state, plan.spec.plan)
 
-    plan_rows, matches = await read_state(call, read_test, query)
-    view, plan = _abtest_view(plan_rows), plan_rows.plan
+    plan_rows, matches = await read_state(call, read_plan_and_matches, query)
+    view, plan = _build_abtest_view(plan_rows), plan_rows.plan
     points = await asyncio.to_thread(llr_history, matches, view.b, plan_sprt(plan), plan.spec.error_milli / 1000)
     return SprtHistory(view.test_id, view.sprt, view.pairs, points)
 
 
 @router.get("/abtest/list", dependencies=[READ])
-async def listing(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
+async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
     """List A/B tests, newest first."""
     validate_status_filter(query.status, PlanStatus)
 
-    def ask(state: State) -> tuple[list[PlanDisplayData], str]:
+    def read_abtest_page(state: State) -> tuple[list[PlanDisplayData], str]:
         rows, after = page_of_plans(state, query, tests=True)
         return snapshot_plans(state, rows), after
 
-    plans, after = await read_state(call, ask, query)
-    return AbTestList([_abtest_view(plan) for plan in plans], after)
+    plans, after = await read_state(call, read_abtest_page, query)
+    return AbTestList([_build_abtest_view(plan) for plan in plans], after)
 
 
 @router.post("/abtest/result", dependencies=[SUBMIT])
-async def result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
+async def record_abtest_result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
     """Record A/B test games that were played outside the cluster.
 
     The games count toward the A/B test and the ratings. Submissions are deduplicated by `game_id`.
@@ -203,7 +203,7 @@ async def result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
 
 
 @router.post("/abtest/cancel", dependencies=[SUBMIT])
-async def cancel(call: CurrentCall, body: Body[AbTestCancel]) -> Outcome:
+async def cancel_abtest(call: CurrentCall, body: Body[AbTestCancel]) -> Outcome:
     """Cancel an A/B test.
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.

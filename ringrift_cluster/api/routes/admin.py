@@ -46,13 +46,13 @@ router = APIRouter(tags=["admin"], route_class=ApiRoute)
 
 
 @router.get("/admin/health", dependencies=[READ])
-async def admin_health(call: CurrentCall) -> AdminHealth:
+async def get_component_health(call: CurrentCall) -> AdminHealth:
     """Get the health of each component of this node."""
     services = call.services
     replica_status = services.replica.status()
     return AdminHealth(
-        health=probes.liveness(services),
-        readiness=probes.readiness(replica_status, services.process.closing()),
+        health=probes.check_liveness(services),
+        readiness=probes.check_readiness(replica_status, services.process.closing()),
         replica=replica_status,
         agent=services.agent(),
         loops=dict(services.process.loops()),
@@ -61,7 +61,7 @@ async def admin_health(call: CurrentCall) -> AdminHealth:
 
 
 @router.post("/admin/shutdown", status_code=202, dependencies=[ADMIN], responses=refuses("unreachable"))
-async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse | ShuttingDown:
+async def shut_down_node(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse | ShuttingDown:
     """Stop a node.
 
     If the node is the leader, it transfers leadership first. Unless `stop_jobs` is set, its jobs keep running, and the
@@ -85,7 +85,7 @@ async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse
 
 
 @router.post("/admin/restart", status_code=202, dependencies=[ADMIN], responses=refuses("unreachable"))
-async def restart(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedResponse | ShuttingDown:
+async def restart_node(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedResponse | ShuttingDown:
     """Restart a node's process.
 
     The node shuts down gracefully and replaces itself with a new process, which runs the currently installed release.
@@ -99,7 +99,7 @@ async def restart(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedRespo
 
 
 @router.post("/admin/election/start", dependencies=[ADMIN])
-async def transfer(call: CurrentCall, body: Body[Transfer]) -> Transferred:
+async def transfer_leadership(call: CurrentCall, body: Body[Transfer]) -> Transferred:
     """Transfer leadership to another voter.
 
     The leader stops proposing commands, waits for the target voter to catch up, and then lets that voter take over.
@@ -112,7 +112,7 @@ async def transfer(call: CurrentCall, body: Body[Transfer]) -> Transferred:
 
 
 @router.post("/admin/drain", dependencies=[ADMIN])
-async def drain(call: CurrentCall, body: Body[Drain]) -> Outcome:
+async def drain_node(call: CurrentCall, body: Body[Drain]) -> Outcome:
     """Drain a node.
 
     No new work is scheduled on the node. Its running jobs continue until they finish or the optional deadline passes.
@@ -124,25 +124,27 @@ async def drain(call: CurrentCall, body: Body[Drain]) -> Outcome:
 
 
 @router.post("/admin/undrain", dependencies=[ADMIN])
-async def undrain(call: CurrentCall, body: Body[Undrain]) -> Outcome:
+async def undrain_node(call: CurrentCall, body: Body[Undrain]) -> Outcome:
     """Resume scheduling work on a drained node."""
     peer = body.node_id or call.services.replica.status().node_id
     return await commit_deduplicated(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
 
 
 @router.post("/admin/peers/remove", dependencies=[ADMIN])
-async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
+async def remove_node(call: CurrentCall, body: Body[Removal]) -> Outcome:
     """Remove a node from the cluster.
 
     The node must be dead, or drained and unreachable. Any jobs still assigned to it are immediately marked as lost.
     Unless `force` is set, the request is rejected if the node is not dead and stores the last copy of an artifact.
     """
     if not body.force:
-        await read_state(call, partial(_protect_last_copies, node=body.node_id), View(consistency=Consistency.FRESH))
+        await read_state(
+            call, partial(_refuse_removal_of_last_copies, node=body.node_id), View(consistency=Consistency.FRESH)
+        )
     return await commit_deduplicated(call, RemovePeer(peer=body.node_id, reason=body.reason), body.request_id)
 
 
-def _protect_last_copies(state: State, node: str) -> None:
+def _refuse_removal_of_last_copies(state: State, node: str) -> None:
     """Raise Problem if removing a node would lose files that could still be copied."""
     peer = state.peers.get(node)
     if (
@@ -162,7 +164,7 @@ def _protect_last_copies(state: State, node: str) -> None:
 
 
 @router.post("/admin/pause", dependencies=[ADMIN])
-async def pause(call: CurrentCall, body: Body[Pause]) -> Outcome:
+async def pause_or_resume_cluster(call: CurrentCall, body: Body[Pause]) -> Outcome:
     """Pause or resume the cluster.
 
     While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
@@ -171,7 +173,7 @@ async def pause(call: CurrentCall, body: Body[Pause]) -> Outcome:
 
 
 @router.get("/admin/feature-level", dependencies=[READ])
-def feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
+def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
     """Get the cluster's feature level and the nodes that do not support the next level."""
     level = state.cluster.feature_level
     outdated_nodes = [
@@ -182,7 +184,7 @@ def feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
 
 
 @router.post("/admin/feature-level", dependencies=[ADMIN])
-async def raise_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
+async def raise_feature_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
     """Raise the feature level to enable newer commands.
 
     The level can be raised by only one step at a time and cannot be lowered. Nodes whose release does not support the
@@ -209,7 +211,7 @@ async def raise_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
 MAX_STALE_JOBS = 1_000
 
 
-class Silence(View, frozen=True, kw_only=True):
+class StaleJobQuery(View, frozen=True, kw_only=True):
     silent_s: Annotated[
         float,
         Meta(ge=0, le=10**7, description="Only list external workers that have not reported for this many seconds."),
@@ -234,7 +236,7 @@ def _build_job_reset_request(job: Job) -> SavedRequest:
     return SavedRequest("POST", "/work/release", {**job_fields, "reason": "its worker is dead"})
 
 
-def stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
+def find_stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
     """Return the jobs of unresponsive workers, longest unresponsive first."""
     stale = []
     for peer, job_ids in state.index.live_jobs.items():
@@ -262,11 +264,11 @@ def stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
 
 
 @router.post("/admin/jobs/reset-stale", dependencies=[READ])
-def reset_stale(state: CurrentState, query: Query[Silence]) -> StaleJobs:
+def list_stale_jobs(state: CurrentState, query: Query[StaleJobQuery]) -> StaleJobs:
     """List the jobs of unresponsive workers.
 
     This request changes nothing, because the work items are requeued automatically when their leases expire. Each job
     is listed with a request that releases it immediately.
     """
-    jobs = stale_jobs(state, 1000 * query.silent_s)
+    jobs = find_stale_jobs(state, 1000 * query.silent_s)
     return StaleJobs(jobs, STALE_JOBS_MESSAGE if jobs else NO_STALE_JOBS_MESSAGE)

@@ -68,17 +68,17 @@ _SIZE_ONLY_RANGE = re.compile(r"bytes \*/([0-9]{1,18})")
 
 
 @router.get("/artifacts", dependencies=[READ])
-def listing(state: CurrentState, query: Query[ArtifactFilter]) -> ArtifactList:
+def list_artifacts(state: CurrentState, query: Query[ArtifactFilter]) -> ArtifactList:
     """List artifacts, newest first."""
 
-    def keep(artifact: Artifact) -> bool:
+    def matches_query(artifact: Artifact) -> bool:
         return (
             query.kind in ("", artifact.kind)
             and query.config in ("", artifact.config)
             and (not query.peer or query.peer in artifact.holders)
         )
 
-    artifacts, after = paginate(state.artifacts, query, keep)
+    artifacts, after = paginate(state.artifacts, query, matches_query)
     return ArtifactList(artifacts, len(state.artifacts), after)
 
 
@@ -93,7 +93,7 @@ class FetchQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 @router.get("/artifacts/{digest}/info", dependencies=[READ])
-def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
+def get_artifact_info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
     """Get an artifact's metadata and the nodes that store it."""
     validate_digest(digest)
     artifact = state.artifacts.get(digest)
@@ -112,7 +112,7 @@ def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
         statuses=(200, 206),
     ),
 )
-async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> FileResponse:
+async def download_artifact(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> FileResponse:
     """Download an artifact from this node.
 
     Use `HEAD` to check whether the node has the artifact and to get its size. The ETag is the digest, so byte ranges
@@ -147,7 +147,7 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    rules, other_holders = _other_holders(services, digest)
+    rules, other_holders = _find_other_holders(services, digest)
     if not services.files.gate.can_start_upload(
         digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
     ):
@@ -158,7 +158,7 @@ async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> Fil
     return RateLimitedFileResponse(path, digest, services.files.gate, headers)
 
 
-def _other_holders(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
+def _find_other_holders(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
     """Return the replication settings and the addresses of the other live nodes that store an artifact."""
     state = services.replica.live_state()
     if state is None:
@@ -181,12 +181,12 @@ class RateLimitedFileResponse(FileResponse):
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
         with self._gate.transfer(self._digest) as transfer:
 
-            async def counted(message: Message) -> None:
+            async def send_with_rate_limit(message: Message) -> None:
                 await self._gate.limiter.take(len(message.get("body", b"")))
                 await send(message)
                 transfer.sent_bytes += len(message.get("body", b""))
 
-            await super().__call__(scope, receive, counted)
+            await super().__call__(scope, receive, send_with_rate_limit)
 
 
 class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -212,7 +212,7 @@ class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
 
 @router.get("/artifacts/{digest}/upload", dependencies=[NODE])
-async def uploaded(call: CurrentCall, digest: str) -> Received:
+async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     """Get the number of bytes received for an upload.
 
     To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
@@ -230,7 +230,7 @@ async def uploaded(call: CurrentCall, digest: str) -> Received:
     responses={202: {}, **refuses("digest_mismatch", "no_room", "out_of_step")},
     openapi_extra=declare_binary_body("application/octet-stream"),
 )
-async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
+async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
     """Upload an artifact to this node.
 
     The contents are verified against the digest before the artifact is registered.
@@ -308,7 +308,7 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
             await _receive_complete_file(call, digest, quota)
             return None
         received, stored = await uploads.take(
-            digest, _uploader_name(call), chunk_range[0], chunk_range[1], _body_chunks(call)
+            digest, _uploader_name(call), chunk_range[0], chunk_range[1], _read_body_chunks(call)
         )
     except QuotaExceeded as error:
         raise Problem("no_room", str(error)) from None
@@ -345,7 +345,7 @@ def _uploader_name(call: RequestContext) -> str:
     return call.caller.peer or call.caller.name
 
 
-async def _body_chunks(call: RequestContext) -> AsyncIterator[bytes]:
+async def _read_body_chunks(call: RequestContext) -> AsyncIterator[bytes]:
     while True:
         message = await call.receive()
         if message["type"] == "http.disconnect":
@@ -359,7 +359,7 @@ async def _receive_complete_file(call: RequestContext, digest: str, quota: int) 
     """Stream a complete file from the request body to the store. Raises FileTooLarge or WrongDigest."""
     writer = await asyncio.to_thread(call.services.files.blobs.writer, quota)
     try:
-        await write_stream_chunks(_body_chunks(call), writer.write, asyncio.to_thread)
+        await write_stream_chunks(_read_body_chunks(call), writer.write, asyncio.to_thread)
         await asyncio.to_thread(writer.commit, digest)
     except BaseException:
         await asyncio.to_thread(writer.abandon)
@@ -373,7 +373,7 @@ SYNC_PAGE_SIZE = 1_000
 
 
 @sync_router.get("/manifest", dependencies=[READ])
-def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
+def get_cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
     """Summarize the artifacts on each node by kind and config.
 
     The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
@@ -383,8 +383,8 @@ def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
     return ManifestList(nodes, len(state.artifacts), after)
 
 
-async def list_node_files(call: RequestContext, name: str, query: Cursor) -> NodeFiles:
-    def ask(state: State) -> NodeFiles:
+async def _read_node_file_page(call: RequestContext, name: str, query: Cursor) -> NodeFiles:
+    def build_file_page(state: State) -> NodeFiles:
         own_node_id = call.services.replica.status().node_id
         if name != own_node_id and name not in state.peers and name not in state.index.held:
             raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and no artifacts are stored under that name")
@@ -395,22 +395,22 @@ async def list_node_files(call: RequestContext, name: str, query: Cursor) -> Nod
             after,
         )
 
-    return await read_state(call, ask, query)
+    return await read_state(call, build_file_page, query)
 
 
 @sync_router.get("/data_manifest", dependencies=[READ])
-async def own_files(call: CurrentCall, query: Query[Cursor]) -> NodeFiles:
+async def list_local_files(call: CurrentCall, query: Query[Cursor]) -> NodeFiles:
     """List the artifacts on this node."""
-    return await list_node_files(call, call.services.replica.status().node_id, query)
+    return await _read_node_file_page(call, call.services.replica.status().node_id, query)
 
 
 @sync_router.get("/manifest/{peer_id:any}", dependencies=[READ])
-async def node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> NodeFiles:
+async def list_node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> NodeFiles:
     """List the artifacts on a node or in an object store.
 
     Specify an object store by its name, `store:...`.
     """
-    return await list_node_files(call, peer_id, query)
+    return await _read_node_file_page(call, peer_id, query)
 
 
 def _build_sync_status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | None) -> SyncStatus:
@@ -449,7 +449,7 @@ def _build_sync_status(state: State, plan: CopyPlan, node_id: str, node: Storage
 
 
 @sync_router.get("/sync/status", dependencies=[READ])
-async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
+async def get_sync_status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
     """Get the artifact replication status.
 
     The response lists the missing copies and their target nodes. This plan is derived only from the cluster state, and
@@ -459,16 +459,16 @@ async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
     services = call.services
     node_id, storage_status = services.replica.status().node_id, services.files.storage()
 
-    def ask(state: State) -> SyncStatus:
+    def read_sync_status(state: State) -> SyncStatus:
         return _build_sync_status(
             state, replication.plan_copies(state, query.after, SYNC_PAGE_SIZE), node_id, storage_status
         )
 
-    return await read_state(call, ask, query)
+    return await read_state(call, read_sync_status, query)
 
 
 @sync_router.post("/admin/sync/trigger", dependencies=[ADMIN])
-async def trigger(call: CurrentCall, body: Body[Sync]) -> Outcome:
+async def trigger_artifact_sync(call: CurrentCall, body: Body[Sync]) -> Outcome:
     """Make every node synchronize its artifacts now.
 
     Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing

@@ -52,39 +52,40 @@ LINEARIZABLE_VIEW = View(consistency=Consistency.LINEARIZABLE)
 
 
 @router.get("/branches", dependencies=[READ])
-async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
+async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
     """List experiment branches, newest first.
 
     Each entry shows how the branch differs from its parent config, the resources that its runs have used, and whether
     it learns better in the same machine time.
     """
 
-    def ask(state: State) -> tuple[list[RunGroup], str]:
-        def wanted(group: RunGroup) -> bool:
+    def read_run_group_page(state: State) -> tuple[list[RunGroup], str]:
+        def matches_query(group: RunGroup) -> bool:
             configs = ("", group.parent, *(run.branch for run in group.runs))
-            return query.config in configs and query.name in ("", *_group_names(group))
+            return query.config in configs and query.name in ("", *_list_group_and_run_names(group))
 
-        return paginate(group_branches(state.branches.values()), query, wanted)
+        return paginate(group_branches(state.branches.values()), query, matches_query)
 
-    groups, after = await read_state(call, ask, query)
+    groups, after = await read_state(call, read_run_group_page, query)
     parents = sorted({group.parent for group in groups})
     families = {
         entry.parent: entry for entry in await read_state_per_key(call, lambda _: parents, snapshot_family, query)
     }
     pools = {parent: call.services.ratings.pool(family.table) for parent, family in families.items()}
     views = [
-        await asyncio.to_thread(_branch_view, families[entry.parent], entry, pools[entry.parent]) for entry in groups
+        await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, pools[entry.parent])
+        for entry in groups
     ]
     return BranchList(views, after)
 
 
-def _group_names(group: RunGroup) -> list[str]:
+def _list_group_and_run_names(group: RunGroup) -> list[str]:
     """Return the names by which users can refer to a run group: the group's name and the names of its runs."""
     runs = [run.branch for run in group.runs]
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> BranchView:
+def _build_branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
@@ -99,14 +100,14 @@ def _branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> Bra
         parent=group.parent,
         name=group.name,
         running=running,
-        runs=[_run_view(family, run) for run in group.runs],
+        runs=[_build_run_view(family, run) for run in group.runs],
         readings=[build_response(BranchReading, reading, reading.comparison) for reading in comparisons],
         next=next_step,
         population=population_history.round_history(population) if population is not None else None,
     )
 
 
-def _run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
+def _build_run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
     return build_response(
@@ -126,7 +127,7 @@ def _run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
 
 
 @router.post("/branches/start", dependencies=[ADMIN])
-async def start(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
+async def start_branch(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
     """Start an experiment branch of a game config.
 
     The branch starts from the parent config's champion and games, or from scratch if it uses a different network
@@ -174,7 +175,7 @@ def _count_enabled_configs(state: State, parent: str) -> int:
 
 
 @router.post("/branches/end", dependencies=[ADMIN])
-async def end(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
+async def stop_branch(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
     """Stop an experiment branch, including its control runs, or stop a single run.
 
     Unfinished work items are cancelled. Models and games are kept.
@@ -209,13 +210,13 @@ def _find_runs(state: State, body: BranchChange) -> list[Branch]:
 
 
 @router.post("/branches/take-over", dependencies=[ADMIN])
-async def take_over(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
+async def apply_branch_to_parent(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Apply a branch's settings, code version, champion and games to its parent config."""
     return await _commit_takeover_change(call, body, TakeOverBranch)
 
 
 @router.post("/branches/take-back", dependencies=[ADMIN])
-async def take_back(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
+async def undo_branch_takeover(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Undo a take-over, restoring the parent config to its state before the branch was applied."""
     return await _commit_takeover_change(call, body, TakeBackBranch)
 

@@ -69,7 +69,7 @@ def load_static_files() -> dict[str, StaticFile]:
     return static_files
 
 
-def static_response(call: RequestContext, name: str) -> Response:
+def build_static_file_response(call: RequestContext, name: str) -> Response:
     """Return a static file, or 304 if the browser's cached copy is current. Raises Problem for an unknown file."""
     static_file = load_static_files().get(name)
     if static_file is None:
@@ -89,7 +89,7 @@ class DashboardRoute(ApiRoute):
 
     async def answer(self, call: RequestContext, send: Send) -> None:
         if re.search(r"\btext/html\b", call.header(b"accept")):
-            await static_response(call, PAGE)(call.scope, call.receive, send)
+            await build_static_file_response(call, PAGE)(call.scope, call.receive, send)
         else:
             await super().answer(call, send)
 
@@ -99,7 +99,7 @@ files_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
 
 
 @router.get("/", dependencies=[READ])
-async def banner(call: CurrentCall) -> Banner:
+async def identify_node(call: CurrentCall) -> Banner:
     """Identify this node and its current leader.
 
     Clients that accept `text/html`, such as browsers, receive the dashboard instead.
@@ -109,11 +109,11 @@ async def banner(call: CurrentCall) -> Banner:
 
 
 @files_router.get("/dashboard")
-async def old_place(call: CurrentCall) -> RedirectResponse:
+async def redirect_to_dashboard(call: CurrentCall) -> RedirectResponse:
     # The redirect is relative so that it works behind a proxy that adds a path prefix.
     return RedirectResponse("./")
 
 
 @files_router.get("/dashboard/{name}")
-async def file(call: CurrentCall, name: str) -> Response:
-    return static_response(call, name)
+async def serve_static_file(call: CurrentCall, name: str) -> Response:
+    return build_static_file_response(call, name)

@@ -23,7 +23,7 @@ router = APIRouter(tags=["admin"], route_class=ApiRoute)
 
 
 @router.post("/admin/doctor", dependencies=[ADMIN], responses=refuses("unreachable", Code.NOT_FOUND))
-async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
+async def run_node_diagnostics(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
     """Check a node's Python interpreter, job startup, GPUs, disk, clock and connections to the voters.
 
     The response status is 200 even if a check fails; see the `healthy` field. Testing torch can take minutes, during
@@ -43,13 +43,13 @@ async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport |
         raise Problem(Code.NOT_FOUND, "cannot run the checks: this node does not run an agent")
     examination = asyncio.ensure_future(services.doctor(node_id))
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def stream_report_with_keepalives() -> AsyncGenerator[bytes, None]:
         # Whitespace is valid before a JSON document, and it prevents read timeouts in clients and proxies.
         while not (await asyncio.wait([examination], timeout=KEEPALIVE_INTERVAL_S))[0]:
             yield b"\n"
         yield msgspec.json.encode(examination.result())
 
-    async def cancel() -> None:
+    async def cancel_checks() -> None:
         examination.cancel()
 
-    return ForwardedResponse(pieces(), cancel, "application/json")
+    return ForwardedResponse(stream_report_with_keepalives(), cancel_checks, "application/json")

@@ -21,7 +21,7 @@ router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
 
 @router.get("/elo/rankings", dependencies=[READ])
-async def table(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
+async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
     """List Elo ratings, highest first.
 
     Ratings are fitted with a Bradley-Terry model in which the baselines have fixed ratings. `stderr` is derived from
@@ -33,7 +33,7 @@ async def table(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
 
 
 @router.get("/elo/history", dependencies=[READ])
-async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHistory:
+async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHistory:
     """Get Elo ratings by model generation.
 
     Each model is rated with the search settings that it has played with most often. The ratings use all games to date,
@@ -61,12 +61,12 @@ async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHisto
                 promoted_at_ms=results.models[ranking.model].promoted_at_ms,
                 gpu_hours=(results.models[ranking.model].spent or Spent()).machine_ms / HOUR_MS,
             )
-            for ranking in _downsample(rankings, query.most)
+            for ranking in _downsample_rankings(rankings, query.most)
         ]
     return EloHistory(generations)
 
 
-def _downsample(rows: list[Ranking], max_rows: int) -> list[Ranking]:
+def _downsample_rankings(rows: list[Ranking], max_rows: int) -> list[Ranking]:
     """Downsample `rows` to at most `max_rows` entries, where 0 means no limit.
 
     Half of the result is the newest entries. The rest is evenly spaced over the earlier entries, starting with the
@@ -80,7 +80,7 @@ def _downsample(rows: list[Ranking], max_rows: int) -> list[Ranking]:
 
 
 @router.post("/elo/match", dependencies=[SUBMIT])
-async def record(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
+async def record_match(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
     """Record a match result.
 
     Results are deduplicated by match ID. A repeated request with the same content returns the original response.
@@ -89,7 +89,7 @@ async def record(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
 
 
 @router.post("/elo/void", dependencies=[ADMIN])
-async def void(call: CurrentCall, body: Body[Voiding]) -> Outcome:
+async def void_match(call: CurrentCall, body: Body[Voiding]) -> Outcome:
     """Exclude a match from the ratings.
 
     Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.

@@ -57,7 +57,7 @@ class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
         }
     ),
 )
-async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
+async def dump_state(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
     """Dump the cluster state, or one of its tables.
 
     The dump is consistent: the state is copied at a single Raft log index and then streamed without blocking new
@@ -75,7 +75,7 @@ async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
 async def _copy_tables(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
     """Return the log index, a copy of the tables, and the replica status with the state digest at that index."""
 
-    def copy(state: State) -> Tables:
+    def copy_requested_tables(state: State) -> Tables:
         tables: Tables = {name: dict(rows) for name, rows in state.tables.items() if table in ("", name)}
         if "tokens" in tables:
             # Readers may see token permissions, but not the hashes, which could help to identify or forge a token.
@@ -83,7 +83,7 @@ async def _copy_tables(services: Services, table: str) -> tuple[int, Tables, Rep
         return tables
 
     for _ in range(MAX_COPY_ATTEMPTS):
-        read = await services.replica.read(copy)
+        read = await services.replica.read(copy_requested_tables)
         status = services.replica.status()
         if status.applied == read.index:
             return read.index, read.value, status
@@ -199,7 +199,7 @@ def encode_sse(event: Event) -> bytes:
         }
     ),
 )
-async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingResponse:
+async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> StreamingResponse:
     """List or stream cluster events.
 
     By default, the response contains the retained events. With `wait` but not `follow`, the request blocks until there
@@ -225,14 +225,16 @@ async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingRespon
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
     # Read the first page before sending the response headers, so that a failure can still return an error status.
     first = await services.replica.read(lambda state: read_first_event_page(state, query, event_filter, since))
-    stream = event_stream(services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse)
+    stream = stream_encoded_events(
+        services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse
+    )
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     if not length_s and min(len(first.value.events), query.limit) >= MIN_COMPRESSED_EVENTS:
         return negotiated_stream(call, stream, NDJSON, headers)
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
 
 
-async def event_stream(
+async def stream_encoded_events(
     services: Services, choice: Choice, left: int, read: Read[EventPage], *, follow: bool, length_s: float, sse: bool
 ) -> AsyncIterator[bytes]:
     """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""

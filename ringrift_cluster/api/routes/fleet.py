@@ -28,7 +28,7 @@ _INSTALLER_LOCK = threading.Lock()
 
 
 @router.get("/fleet", dependencies=[READ])
-def listing(state: CurrentState, query: Query[View]) -> Fleet:
+def list_machines(state: CurrentState, query: Query[View]) -> Fleet:
     """List all machines and whether their nodes are up."""
     return inventory.fleet(state)
 
@@ -38,24 +38,24 @@ def listing(state: CurrentState, query: Query[View]) -> Fleet:
     dependencies=[JOIN],
     responses=declare_response_media({"application/zip": "A Python ZIP application."}),
 )
-async def installer(call: CurrentCall) -> Response:
+async def download_installer(call: CurrentCall) -> Response:
     """Download the installer of this node's release.
 
     The line that `ringrift-node join-command` prints downloads and runs it.
     """
 
-    def build() -> bytes:
+    def build_installer_under_lock() -> bytes:
         with _INSTALLER_LOCK:
             return build_installer()
 
     try:
-        return Response(await asyncio.to_thread(build), media_type="application/zip")
+        return Response(await asyncio.to_thread(build_installer_under_lock), media_type="application/zip")
     except (WheelUnavailable, OSError) as error:
         raise Problem("unexpected", f"this node cannot package its release: {error}") from error
 
 
 @router.post("/fleet/machines", dependencies=[ADMIN])
-async def change(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
+async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
     """Add, update or remove machines in the inventory.
 
     Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
@@ -75,7 +75,7 @@ async def change(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
 
 
 @router.get("/autoscale/recommendations", dependencies=[READ], responses=refuses("no_leader"))
-async def recommendations(call: CurrentCall) -> Recommendations:
+async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
     """Get the actions that the autoscaler would take now.
 
     Send this request to the leader, which makes the autoscaling decisions. It also works while autoscaling is disabled

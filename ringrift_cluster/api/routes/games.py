@@ -42,9 +42,9 @@ MAX_NODES_TRIED = 3
 
 
 @router.get("/games", dependencies=[READ])
-def listing(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
+def list_game_files(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
     """List a config's stored game files, newest first."""
-    kinds = (query.kind,) if query.kind else _viewable_kinds(state, query.config)
+    kinds = (query.kind,) if query.kind else _choose_game_artifact_kinds(state, query.config)
     newest_first: Iterator[tuple[int, str]] = merge(
         *(reversed(state.index.artifacts.get((kind, query.config), ())) for kind in kinds), reverse=True
     )
@@ -69,7 +69,7 @@ def listing(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
     return GamesFiles(files, artifacts[-1].digest if len(artifacts) == query.limit else "")
 
 
-def _viewable_kinds(state: State, key: str) -> tuple[str, ...]:
+def _choose_game_artifact_kinds(state: State, key: str) -> tuple[str, ...]:
     """Return the artifact kinds that contain each of a config's games once."""
     config = state.config(key)
     template = state.template(config.selfplay.stage.template) if config is not None else None
@@ -78,7 +78,7 @@ def _viewable_kinds(state: State, key: str) -> tuple[str, ...]:
 
 
 @router.get("/games/{digest}", dependencies=[READ], responses=refuses("unreachable", "saturated", "busy", "not_shown"))
-async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
+async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
     """Get every position of one game in a game file.
 
     The game is read on a node that stores the file or, if there is none, on a schedulable node. If reading takes more
@@ -86,7 +86,7 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
     """
     own_node_id = call.services.replica.status().node_id
     nodes = await read_state(
-        call, lambda state: _nodes_for_game_file(state, validate_digest(digest), own_node_id), query
+        call, lambda state: _rank_nodes_for_game_file(state, validate_digest(digest), own_node_id), query
     )
     if RELAYED_CALLER not in call.scope:
         request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number}))
@@ -117,7 +117,7 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
     dependencies=[SUBMIT],
     responses=refuses("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
 )
-async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
+async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     """Get a model's reply to a human player's moves.
 
     The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the
@@ -125,14 +125,14 @@ async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     """
     own_node_id = call.services.replica.status().node_id
 
-    def ask(state: State) -> tuple[Model, list[str]]:
+    def find_model_and_nodes(state: State) -> tuple[Model, list[str]]:
         model = state.models[resolve_model(state, body.model, body.config)]
         config = state.config(model.config)
         if config is not None and body.player > config.players:
             raise Problem(Code.INVALID, f"invalid player {body.player}: {model.config} has {config.players} players")
-        return model, _nodes_for_model(state, model)
+        return model, _rank_nodes_for_model(state, model)
 
-    model, nodes = await read_state(call, ask)
+    model, nodes = await read_state(call, find_model_and_nodes)
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
         return await _play_locally(call, model, body)
     request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
@@ -170,7 +170,7 @@ async def _play_locally(call: RequestContext, model: Model, body: Playing) -> Pl
     return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 
 
-def _nodes_for_model(state: State, model: Model) -> list[str]:
+def _rank_nodes_for_model(state: State, model: Model) -> list[str]:
     """Return schedulable nodes that can run a model, preferring those that store its file.
 
     The order is deterministic, so every node forwards requests for a model to the same nodes.
@@ -180,17 +180,19 @@ def _nodes_for_model(state: State, model: Model) -> list[str]:
         raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
     candidates = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)]
 
-    def order(peer: Peer) -> tuple[bool, int]:
+    def node_sort_key(peer: Peer) -> tuple[bool, int]:
         return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
 
-    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:MAX_NODES_TRIED]
+    return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
+        :MAX_NODES_TRIED
+    ]
 
 
 def _is_schedulable(peer: Peer) -> bool:
     return peer.facts.cpu_slots > 0 and not peer.draining and not peer.facts.not_ready
 
 
-def _nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
+def _rank_nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
     """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
     artifact = state.artifacts.get(digest)
     if artifact is None or artifact.kind not in ("games", RECORDS):
@@ -198,7 +200,7 @@ def _nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[st
             Code.NOT_FOUND, f"game file {digest} is unknown or was deleted; GET /games lists the stored files"
         )
 
-    def order(peer: Peer) -> tuple[bool, bool, str]:
+    def node_sort_key(peer: Peer) -> tuple[bool, bool, str]:
         return not _is_schedulable(peer), peer.peer != own_node_id, peer.peer
 
     holders = [state.peers[name] for name in artifact.holders if name in state.peers]
@@ -206,4 +208,6 @@ def _nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[st
     candidates = candidates or [
         peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)
     ]
-    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:MAX_NODES_TRIED]
+    return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
+        :MAX_NODES_TRIED
+    ]

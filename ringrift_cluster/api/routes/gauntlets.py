@@ -45,14 +45,17 @@ from statemachine.state import State
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 
-def _calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
+def _read_calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
     config = state.config(gauntlet.spec.config)
     calibrated = calibration.read(state, config, gauntlet) if config else None
     return calibrated.equal if calibrated else None
 
 
-def sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
-    test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, _calibration_sample(state, gauntlet))
+def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+    test, sample = (
+        sprt.gauntlet_sprt(gauntlet),
+        sprt.gauntlet_sample(gauntlet, _read_calibration_sample(state, gauntlet)),
+    )
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
     llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
     elo, low, high = (round(x, 1) for x in (estimate.elo, estimate.low, estimate.high))
@@ -90,7 +93,7 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
 
 
 @router.post("/gauntlet/run", dependencies=[SUBMIT])
-async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
+async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     """Start a gating match for a candidate model.
 
     Mode `quick` plays 40 games (20 below feature level 4), `standard` 50, and `thorough` 100, plus the remaining games
@@ -113,7 +116,7 @@ async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
 
 
 @router.get("/gauntlet/results", dependencies=[READ])
-def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
+def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
     """List gating matches, newest first."""
     validate_status_filter(query.status, GauntletStatus)
     rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
@@ -123,7 +126,7 @@ def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
         for gauntlet in gauntlets
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
-    readings = {gauntlet.spec.gauntlet: sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
+    readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
     return GauntletList(gauntlets, after, readings, short_names(state, models, None))
 
 
@@ -137,21 +140,21 @@ def _find_gauntlet(state: State, name: str) -> Gauntlet:
 
 
 @router.get("/gauntlet/history", dependencies=[READ])
-async def history(call: CurrentCall, query: Query[GauntletQuery]) -> SprtHistory:
+async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of a gating match over time."""
 
-    def read_test(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
+    def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
         gauntlet = _find_gauntlet(state, query.gauntlet_id)
-        return gauntlet, _calibration_sample(state, gauntlet), recorded_matches(state, gauntlet.spec.gauntlet)
+        return gauntlet, _read_calibration_sample(state, gauntlet), recorded_matches(state, gauntlet.spec.gauntlet)
 
-    gauntlet, equal, matches = await read_state(call, read_test, query)
+    gauntlet, equal, matches = await read_state(call, read_gauntlet_and_matches, query)
     test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, equal)
     points = await asyncio.to_thread(llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
     return SprtHistory(gauntlet.spec.gauntlet, sprt_status(test, sample), pair_counts(sample), points)
 
 
 @router.post("/gauntlet/cancel", dependencies=[ADMIN])
-async def cancel(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
+async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outcome:
     """Cancel a running gating match.
 
     The match becomes `abandoned`, and its unfinished evaluations are cancelled. The candidate is neither promoted nor

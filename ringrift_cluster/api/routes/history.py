@@ -31,7 +31,7 @@ MAX_VALUES = 100_000
 
 
 @router.get(PATH, dependencies=[READ], responses=refuses("unreachable"))
-async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Response:
+async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Response:
     """Get metric values over time.
 
     One value per minute is retained for a week. Each voter records its own history, which has gaps for periods when

@@ -48,10 +48,10 @@ reports = APIRouter(tags=["work"], route_class=ApiRoute)
 
 
 @router.get("/jobs", dependencies=[READ])
-def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
+def list_jobs(state: CurrentState, query: Query[JobFilter]) -> JobList:
     """List active jobs and, optionally, finished jobs."""
 
-    def keep(job_record: Job) -> bool:
+    def matches_query(job_record: Job) -> bool:
         return (
             query.peer in ("", job_record.peer)
             and query.work_type in ("", job_record.work_type)
@@ -64,17 +64,17 @@ def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
     if not query.ended:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
-        matches = list(islice(filter(keep, sorted_jobs), query.limit + 1))
-        active = [_with_build_reason(state, job) for job in matches[: query.limit]]
+        matches = list(islice(filter(matches_query, sorted_jobs), query.limit + 1))
+        active = [_add_pending_build_as_reason(state, job) for job in matches[: query.limit]]
         return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
-    active = [] if query.after else list(islice(filter(keep, map(state.jobs.__getitem__, names)), query.limit))
+    active = [] if query.after else list(islice(filter(matches_query, map(state.jobs.__getitem__, names)), query.limit))
     ended, after = paginate(
-        state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and keep(job_record)
+        state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
     )
-    return JobList([_with_build_reason(state, job) for job in active], total, ended, after)
+    return JobList([_add_pending_build_as_reason(state, job) for job in active], total, ended, after)
 
 
-def _with_build_reason(state: State, job: Job) -> Job:
+def _add_pending_build_as_reason(state: State, job: Job) -> Job:
     """Return the job, with the build that it waits for as its `reason` unless it has another."""
     build = "" if job.reason else describe_build(state, job)
     return replace(job, reason=build) if build else job
@@ -96,7 +96,7 @@ class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     dependencies=[READ, STREAM],
     responses=declare_response_media({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
 )
-async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> StreamingResponse:
+async def get_job_log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> StreamingResponse:
     """Get a job's log.
 
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
@@ -132,7 +132,7 @@ async def _read_local_log(logs: JobLogReader, job_id: str, query: LogQuery) -> A
 
 async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
-    node = await read_state(call, lambda state: _node_storing_logs(state, _require_job(state, job_id).peer))
+    node = await read_state(call, lambda state: _find_node_storing_logs(state, _require_job(state, job_id).peer))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
@@ -142,14 +142,14 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) 
 
 
 @router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=refuses("unreachable"))
-async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
+async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
     """Get the loss curves of a running or finished training job.
 
     Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
     on that node are included.
     """
     job, node = await read_state(
-        call, lambda state: (job := _require_job(state, job_id), _node_storing_logs(state, job.peer))
+        call, lambda state: (job := _require_job(state, job_id), _find_node_storing_logs(state, job.peer))
     )
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
@@ -160,13 +160,13 @@ async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> Job
 
 
 @router.get("/jobs/{job_id:any}", dependencies=[READ])
-def show(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
+def get_job(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
-    return JobView(_with_build_reason(state, job), state.work.get(job.work))
+    return JobView(_add_pending_build_as_reason(state, job), state.work.get(job.work))
 
 
-def _node_storing_logs(state: State, peer: str) -> str:
+def _find_node_storing_logs(state: State, peer: str) -> str:
     """Return the node that stores the job logs of `peer`. For an SSH host, this is the host's gateway node."""
     host = state.host(peer)
     return peer if host is None else host.gateway
@@ -183,7 +183,7 @@ def _require_job(state: State, job_id: str) -> Job:
 
 
 @reports.post("/work/start", dependencies=[NODE])
-async def start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START]]) -> Outcome:
+async def report_job_start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START]]) -> Outcome:
     """Report that a job is starting or running.
 
     Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
@@ -193,7 +193,7 @@ async def start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START
 
 
 @reports.post("/work/renew", dependencies=[NODE])
-async def renew(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
+async def renew_job_leases(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
     """Renew the leases of claimed jobs.
 
     In the result, `over` lists jobs whose fencing token is no longer valid, which the worker must abandon. `stop` lists
@@ -203,7 +203,7 @@ async def renew(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
 
 
 @reports.post("/work/complete", dependencies=[NODE])
-async def complete(
+async def report_job_completion(
     call: CurrentCall, body: Body[Annotated[CompleteJob | list[CompleteJob], old_reports.COMPLETION]]
 ) -> Outcome | Outcomes:
     """Report that a job succeeded.
@@ -218,7 +218,7 @@ async def complete(
 
 
 @reports.post("/work/fail", dependencies=[NODE])
-async def fail(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAILURE]]) -> Outcome:
+async def report_job_failure(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAILURE]]) -> Outcome:
     """Report that a job failed.
 
     The result is the work item's new status: `pending` if it was requeued, or `failed` if it will not be retried.
@@ -227,13 +227,15 @@ async def fail(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAIL
 
 
 @reports.post("/work/release", dependencies=[NODE])
-async def release(call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
+async def release_unstarted_job(
+    call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.STOP_OR_RELEASE]]
+) -> Outcome:
     """Release a claimed job that has not started."""
     return await commit_command(call, body)
 
 
 @reports.post("/work/stop", dependencies=[SUBMIT])
-async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
+async def stop_job(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.STOP_OR_RELEASE]]) -> Outcome:
     """Request that a job be stopped.
 
     The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued.
@@ -252,17 +254,17 @@ async def forward_log(
 ) -> ForwardedResponse:
     """Stream the log that `node` serves at `path`, skipping the first `offset` bytes. Raises Problem."""
 
-    async def ask(bytes_read: int) -> NodeResponse:
+    async def request_log_from_offset(bytes_read: int) -> NodeResponse:
         return await forward_request(
             call, node, ForwardedRequest("GET", path, urlencode({**params, "offset": bytes_read}))
         )
 
-    async def ask_again(bytes_read: int, interruption: BrokenOff) -> NodeResponse:
+    async def resume_log_stream(bytes_read: int, interruption: BrokenOff) -> NodeResponse:
         """Resume an interrupted log stream. Raises BrokenOff if the node does not recover in time."""
         deadline_s = call.services.monotonic_s() + RESUME_TIMEOUT_S
         while call.services.monotonic_s() < deadline_s and not call.services.process.closing():
             try:
-                response = await ask(bytes_read)
+                response = await request_log_from_offset(bytes_read)
             except Problem as problem:
                 interruption = BrokenOff(problem.detail)
                 if problem.code not in TRANSIENT_CODES:
@@ -275,11 +277,11 @@ async def forward_log(
             await asyncio.sleep(RESUME_INTERVAL_S)
         raise interruption
 
-    current_response = await ask(offset)
+    current_response = await request_log_from_offset(offset)
     if not follow or current_response.head.status != 200:
         return to_streaming_response(current_response)
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def stream_log_chunks() -> AsyncGenerator[bytes, None]:
         nonlocal current_response
         bytes_read = offset
         while True:
@@ -291,9 +293,9 @@ async def forward_log(
                 return
             except BrokenOff as interruption:
                 await current_response.leave()
-                current_response = await ask_again(bytes_read, interruption)
+                current_response = await resume_log_stream(bytes_read, interruption)
 
-    async def leave() -> None:
+    async def close_current_response() -> None:
         await current_response.leave()
 
-    return ForwardedResponse(pieces(), leave, current_response.head.media_type)
+    return ForwardedResponse(stream_log_chunks(), close_current_response, current_response.head.media_type)

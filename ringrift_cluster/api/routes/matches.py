@@ -22,7 +22,7 @@ router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
 
 @router.get("/matches", dependencies=[READ])
-def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
+def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     """List recorded matches, newest first.
 
     Ratings are computed from these matches. `gauntlet` is the gating match that a result counted toward. `voided` is
@@ -35,13 +35,13 @@ def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
         name = PlayerNameResolver(state, query.config).model(name)
     player_filter = name + separator + engine
 
-    def wanted(match: Match) -> bool:
+    def matches_query(match: Match) -> bool:
         players = (match.result.a, match.result.b)
         return query.config in ("", match.config) and (
             not player_filter or any(_matches_player(player_filter, player) for player in players)
         )
 
-    return MatchList(*paginate(state.matches, query, wanted))
+    return MatchList(*paginate(state.matches, query, matches_query))
 
 
 def _matches_player(player_filter: str, participant: str) -> bool:
@@ -53,7 +53,7 @@ def _matches_player(player_filter: str, participant: str) -> bool:
 
 
 @router.get("/matches/nodes", dependencies=[READ])
-async def compare(call: CurrentCall, query: Query[View]) -> NodeResults:
+async def compare_node_results(call: CurrentCall, query: Query[View]) -> NodeResults:
     """Compare match results across nodes.
 
     Each node's results are compared with those of the other nodes by a chi-square test, using the pairs of players that
@@ -66,7 +66,7 @@ async def compare(call: CurrentCall, query: Query[View]) -> NodeResults:
 
 
 @router.post("/matches/void", dependencies=[ADMIN])
-async def void(call: CurrentCall, body: Body[NodeVoiding]) -> Outcome:
+async def void_node_matches(call: CurrentCall, body: Body[NodeVoiding]) -> Outcome:
     """Exclude a node's matches from the ratings.
 
     The games of these matches are atomically removed from the totals and from evaluations that are still running.

@@ -72,21 +72,21 @@ def counter(name: str, help_text: str, value: float) -> Metric:
     return CounterMetricFamily(f"ringrift_{name}", help_text, value=value)
 
 
-def labelled_metric_family(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
+def build_labelled_gauge(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
     family = GaugeMetricFamily(f"ringrift_{name}", help_text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)
     return family
 
 
-def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
+def collect_cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
     """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
     work = overview.work_by_status
     jobs = overview.live_jobs_by_type
     yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
     yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
     yield gauge("cluster_peers_departed", "Absent nodes that are ephemeral or left cleanly", overview.peers_departed)
-    yield labelled_metric_family("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
+    yield build_labelled_gauge("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
     not_ready_count = sum(alarm.count for alarm in alarms if alarm.kind == "not_ready")
     yield gauge(
         "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
@@ -101,7 +101,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     )
     yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
     yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
-    yield labelled_metric_family("work_queue_items", "Retained work items by status", "status", work)
+    yield build_labelled_gauge("work_queue_items", "Retained work items by status", "status", work)
     by_type = GaugeMetricFamily(
         "ringrift_work_queue_by_type", "Unfinished work items by type and status", labels=["work_type", "status"]
     )
@@ -111,7 +111,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     yield by_type
     waited = dict.fromkeys(overview.work_by_type, 0.0)
     waited |= {alarm.work_type: alarm.waited_ms / 1000 for alarm in alarms if alarm.kind == "stalled"}
-    yield labelled_metric_family(
+    yield build_labelled_gauge(
         "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
     yield gauge("selfplay_jobs_running", "Active self-play jobs", jobs.get("selfplay", 0))
@@ -121,7 +121,7 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
         "Active self-play jobs (a gauge, despite its legacy name)",
         jobs.get("selfplay", 0),
     )
-    yield labelled_metric_family("live_jobs", "Active jobs by work type", "work_type", jobs)
+    yield build_labelled_gauge("live_jobs", "Active jobs by work type", "work_type", jobs)
     for name, help_text in (
         ("games", "Self-play games recorded"),
         ("positions", "Game positions recorded"),
@@ -140,7 +140,9 @@ def cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[M
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def learning_metrics(training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
+def collect_learning_metrics(
+    training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]
+) -> Iterator[Metric]:
     """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
     losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
     for config, metrics in training_metrics.items():
@@ -157,7 +159,7 @@ def learning_metrics(training_metrics: Mapping[str, Mapping[str, str]], alarms: 
     )
 
 
-def rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
+def collect_rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
     """Return the rating metrics of each config's champion."""
     labels = ["config", "board_type", "num_players"]
     best = GaugeMetricFamily("ringrift_best_elo", "Elo rating of the champion model", labels=labels)
@@ -177,7 +179,7 @@ def rating_metrics(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
     return iter((best, uncertainty, games))
 
 
-def node_metrics(services: Services) -> Iterator[Metric]:
+def collect_node_metrics(services: Services) -> Iterator[Metric]:
     """Yield the metrics of this node's replica and process."""
     status = services.replica.status()
     agent = services.agent()
@@ -200,21 +202,21 @@ def node_metrics(services: Services) -> Iterator[Metric]:
     yield gauge("agent_healthy", "1 if this node's agent is healthy", float(agent.healthy))
     yield gauge("agent_takes_work", "1 if this node accepts jobs", float(agent.healthy and not agent.not_ready))
     yield gauge("agent_jobs_active", "Active jobs on this node's agent", agent.jobs_active)
-    yield labelled_metric_family(
+    yield build_labelled_gauge(
         "loop_age_seconds", "Time since a background loop's last iteration", "loop", services.process.loop_ages()
     )
     loops = services.process.loops()
-    yield labelled_metric_family(
+    yield build_labelled_gauge(
         "loop_success_ratio",
         "Fraction of a background loop's runs that succeeded",
         "loop",
         {loop_name: loop_status.success_rate / 100 for loop_name, loop_status in loops.items()},
     )
     for name, value in services.process.counters().items():
-        yield process_metric(name, value)
+        yield build_process_metric(name, value)
 
 
-def process_metric(name: str, value: float) -> Metric:
+def build_process_metric(name: str, value: float) -> Metric:
     """Return a metric that a part of the node reports by name."""
     help_text = PROCESS_METRICS.get(name, name)
     if name.endswith("_total"):
@@ -222,7 +224,7 @@ def process_metric(name: str, value: float) -> Metric:
     return gauge(name, help_text, value)
 
 
-def machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
+def collect_machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metric]:
     """Yield resource metrics for this node's whole machine, including usage by other processes."""
     memory, times = psutil.virtual_memory(), psutil.cpu_times()
     yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
@@ -237,10 +239,10 @@ def machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Iterator[Metr
     )
 
 
-def gpu_metrics(gpus: Sequence[GpuTelemetry]) -> Iterator[Metric]:
+def collect_gpu_metrics(gpus: Sequence[GpuTelemetry]) -> Iterator[Metric]:
     """Yield metrics for this node's GPUs, labelled by UUID. Values that a GPU does not report are omitted."""
 
-    def each(name: str, help_text: str, value: Callable[[GpuTelemetry], float | None]) -> Metric:
+    def build_per_gpu_gauge(name: str, help_text: str, value: Callable[[GpuTelemetry], float | None]) -> Metric:
         family = GaugeMetricFamily(f"ringrift_gpu_{name}", help_text, labels=["gpu"])
         for device in gpus:
             sample = value(device)
@@ -248,34 +250,40 @@ def gpu_metrics(gpus: Sequence[GpuTelemetry]) -> Iterator[Metric]:
                 family.add_metric([device.gpu.uuid], sample)
         return family
 
-    def read(name: str, help_text: str, value: Callable[[GpuReading], float | None]) -> Metric:
-        return each(name, help_text, lambda device: value(device.reading) if device.reading else None)
+    def build_reading_gauge(name: str, help_text: str, value: Callable[[GpuReading], float | None]) -> Metric:
+        return build_per_gpu_gauge(name, help_text, lambda device: value(device.reading) if device.reading else None)
 
-    yield each("healthy", "1 if the GPU has no fault", lambda device: float(not device.gpu.fault))
-    yield each("memory_bytes", "Total GPU memory", lambda device: device.gpu.memory_bytes)
-    yield read("memory_used_bytes", "GPU memory in use", lambda reading: reading.used_bytes)
-    yield each("memory_foreign_bytes", "GPU memory used by non-cluster processes", lambda device: device.foreign_bytes)
-    yield each(
+    yield build_per_gpu_gauge("healthy", "1 if the GPU has no fault", lambda device: float(not device.gpu.fault))
+    yield build_per_gpu_gauge("memory_bytes", "Total GPU memory", lambda device: device.gpu.memory_bytes)
+    yield build_reading_gauge("memory_used_bytes", "GPU memory in use", lambda reading: reading.used_bytes)
+    yield build_per_gpu_gauge(
+        "memory_foreign_bytes", "GPU memory used by non-cluster processes", lambda device: device.foreign_bytes
+    )
+    yield build_per_gpu_gauge(
         "memory_settling",
         "1 while waiting for a finished job's GPU memory to be freed",
         lambda device: float(device.settling),
     )
-    yield read(
+    yield build_reading_gauge(
         "busy_ratio", "GPU utilization, from 0 to 1", lambda reading: _percent_to_ratio(reading.utilization_percent)
     )
-    yield read("temperature_celsius", "GPU temperature", lambda reading: reading.temperature_c)
-    yield read("power_watts", "GPU power draw", lambda reading: reading.power_w)
-    yield each("power_limit_watts", "GPU power limit", lambda device: device.gpu.power_limit_w or None)
-    yield read("ecc_errors", "Uncorrected memory errors since the last reset", lambda reading: reading.ecc_errors)
-    yield read("slowed", "1 if the hardware is throttling the GPU", lambda reading: float(bool(reading.slowdown)))
-    yield read("processes", "Processes using the GPU", lambda reading: len(reading.processes))
+    yield build_reading_gauge("temperature_celsius", "GPU temperature", lambda reading: reading.temperature_c)
+    yield build_reading_gauge("power_watts", "GPU power draw", lambda reading: reading.power_w)
+    yield build_per_gpu_gauge("power_limit_watts", "GPU power limit", lambda device: device.gpu.power_limit_w or None)
+    yield build_reading_gauge(
+        "ecc_errors", "Uncorrected memory errors since the last reset", lambda reading: reading.ecc_errors
+    )
+    yield build_reading_gauge(
+        "slowed", "1 if the hardware is throttling the GPU", lambda reading: float(bool(reading.slowdown))
+    )
+    yield build_reading_gauge("processes", "Processes using the GPU", lambda reading: len(reading.processes))
 
 
 def _percent_to_ratio(percent: int | None) -> float | None:
     return None if percent is None else percent / 100
 
 
-def request_metrics(services: Services) -> Iterator[Metric]:
+def collect_request_metrics(services: Services) -> Iterator[Metric]:
     """Yield HTTP request counts by route and status, and request latencies."""
     requests = CounterMetricFamily("ringrift_api_requests", "HTTP requests served", labels=["method", "path", "status"])
     latencies = HistogramMetricFamily("ringrift_api_seconds", "HTTP request latency", labels=["method", "path"])
@@ -301,7 +309,7 @@ def request_metrics(services: Services) -> Iterator[Metric]:
 @router.get(
     "/metrics", dependencies=[READ], responses=declare_response_media({"text/plain": "The Prometheus text format."})
 )
-async def metrics(call: CurrentCall) -> Response:
+async def get_prometheus_metrics(call: CurrentCall) -> Response:
     """Get metrics in the Prometheus text format.
 
     The metrics cover the cluster and this node's replica, machine and HTTP API.
@@ -311,22 +319,24 @@ async def metrics(call: CurrentCall) -> Response:
     services = call.services
     registry = CollectorRegistry(auto_describe=False)
     families = (
-        *await _state_metrics(call),
-        *node_metrics(services),
-        *machine_metrics(
-            await services.files.blobs.run(_disk_usage, services.files.blobs.root), services.files.disk_floor
+        *await _collect_state_metrics(call),
+        *collect_node_metrics(services),
+        *collect_machine_metrics(
+            await services.files.blobs.run(_measure_disk_space, services.files.blobs.root), services.files.disk_floor
         ),
-        *gpu_metrics(services.gpus()),
-        *request_metrics(services),
+        *collect_gpu_metrics(services.gpus()),
+        *collect_request_metrics(services),
     )
     registry.register(ScrapeCollector(families))
     return await negotiated_response(call, generate_latest(registry), CONTENT_TYPE_LATEST)
 
 
-async def _state_metrics(call: RequestContext) -> tuple[Metric, ...]:
+async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
     """Return the metrics derived from the cluster state, or none if the state cannot be read."""
 
-    def ask(state: State) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
+    def read_metric_sources(
+        state: State,
+    ) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
         overview = queries.cluster_overview(state)
         rated_configs = list(overview.champions)[:MAX_RATED_CONFIGS]
         training_metrics = {name: latest_training_metrics(state, name) for name in rated_configs}
@@ -334,13 +344,17 @@ async def _state_metrics(call: RequestContext) -> tuple[Metric, ...]:
 
     try:
         async with asyncio.timeout(STATE_READ_TIMEOUT_S):
-            overview, alarms, tables, training_metrics = await read_state(call, ask, View())
+            overview, alarms, tables, training_metrics = await read_state(call, read_metric_sources, View())
     except (ReplicaError, TimeoutError):
         return ()
     ratings = {table.config: await call.services.ratings.of(table) for table in tables}
-    return (*cluster_metrics(overview, alarms), *learning_metrics(training_metrics, alarms), *rating_metrics(ratings))
+    return (
+        *collect_cluster_metrics(overview, alarms),
+        *collect_learning_metrics(training_metrics, alarms),
+        *collect_rating_metrics(ratings),
+    )
 
 
-def _disk_usage(directory: Path) -> DiskSpace:
+def _measure_disk_space(directory: Path) -> DiskSpace:
     usage = shutil.disk_usage(directory)
     return DiskSpace(usage.free, usage.total)

@@ -45,7 +45,7 @@ MAX_OPPONENTS = 30
 
 
 @router.get("/models", dependencies=[READ])
-def listing(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
+def list_models(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
     """List models, newest first."""
     validate_status_filter(query.status, ModelStatus)
     models, after = paginate(
@@ -55,7 +55,7 @@ def listing(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
 
 
 @router.get("/models/{digest}", dependencies=[READ])
-def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelView:
+def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelView:
     """Get a model, its gating matches and its provenance.
 
     Identify the model by its SHA-256 digest or a prefix of it, by generation (such as `g12`), or as `champion`. The
@@ -66,7 +66,7 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     derivation = lineage.model_lineage(state, model.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (participant_model_digest(test.spec.opponent) for test in gauntlets)
-    opponent_results = _opponent_results(state, model)
+    opponent_results = _summarize_results_by_opponent(state, model)
     names = short_names(
         state,
         (
@@ -81,7 +81,7 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency)
 
 
-def _opponent_results(state: State, model: Model) -> list[Opponent]:
+def _summarize_results_by_opponent(state: State, model: Model) -> list[Opponent]:
     """Return a model's results against its most frequent opponents, whichever search settings it played with."""
     standings = state.index.standings.get(state.index.root_config(model.config), {})
     # Each key contains both players, so the many unrelated pairs can be skipped cheaply.
@@ -98,7 +98,7 @@ def _opponent_results(state: State, model: Model) -> list[Opponent]:
 
 
 @router.post("/models/keep", dependencies=[ADMIN])
-async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
+async def pin_or_unpin_model(call: CurrentCall, body: Body[Keeping]) -> Outcome:
     """Pin or unpin a model and the data needed to reproduce it.
 
     The data consists of the work item that trained the model, that item's input artifacts, and the code version. Pinned
@@ -109,7 +109,7 @@ async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
 
 
 @router.post("/models/reproduce", dependencies=[SUBMIT])
-async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
+async def reproduce_model(call: CurrentCall, body: Body[Remaking]) -> Remade:
     """Retrain a model to reproduce it.
 
     The new job uses the same code version, template, parameters, inputs and seed. The request is rejected, with a list
@@ -117,11 +117,11 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
     output is stored only as an artifact unless `candidate` is set.
     """
 
-    def ask(state: State) -> tuple[Model, int, list[str]]:
+    def read_model_seed_and_notes(state: State) -> tuple[Model, int, list[str]]:
         model = state.models[resolve_model(state, body.model, body.config)]
-        return model, seed_for_work(model.work), reproduction_differences(state, model)
+        return model, seed_for_work(model.work), describe_reproduction_differences(state, model)
 
-    model, seed, notes = await read_state(call, ask)
+    model, seed, notes = await read_state(call, read_model_seed_and_notes)
     # Derive the suffix from the request ID so that a retried request gets the same work item ID.
     id_suffix = (call.header(REQUEST_ID) or call.services.new_id())[-8:]
     name = body.work_id or f"reproduction-{model.config}-g{model.generation}-{id_suffix}"
@@ -130,7 +130,7 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
     return Remade(name, outcome.result["status"], notes, outcome.index)
 
 
-def reproduction_differences(state: State, model: Model) -> list[str]:
+def describe_reproduction_differences(state: State, model: Model) -> list[str]:
     """Return one message for each way in which retraining a model would differ from the original training job."""
     origin = lineage.find_producer(state, model)
     if origin is None:
@@ -147,22 +147,22 @@ def reproduction_differences(state: State, model: Model) -> list[str]:
 
 
 @router.post("/models/promote", dependencies=[ADMIN], responses=refuses(Code.EVIDENCE))
-async def promote(call: CurrentCall, body: Body[Promotion]) -> Outcome:
+async def promote_model(call: CurrentCall, body: Body[Promotion]) -> Outcome:
     """Manually promote a model to champion.
 
     A manual promotion overrides any gating decision. From feature level 2, even a rejected model can be promoted. The
     `reason` is stored as the evidence for the promotion and appears in the event.
     """
     evidence = Evidence(kind="operator", note=body.reason)
-    model, champion = await _model_and_champion(call, body)
+    model, champion = await _read_model_and_champion(call, body)
     command = PromoteModel(config=body.config, model=model, previous=body.previous or champion, evidence=evidence)
     return await commit_deduplicated(call, command, body.request_id)
 
 
 @router.post("/models/rollback", dependencies=[ADMIN])
-async def rollback(call: CurrentCall, body: Body[Rollback]) -> Outcome:
+async def roll_back_champion(call: CurrentCall, body: Body[Rollback]) -> Outcome:
     """Restore a previous champion."""
-    model, champion = await _model_and_champion(call, body)
+    model, champion = await _read_model_and_champion(call, body)
     previous = body.previous or champion
     if not previous:
         raise Problem(Code.NOT_FOUND, f"config {body.config!r} has no champion to roll back from")
@@ -170,10 +170,10 @@ async def rollback(call: CurrentCall, body: Body[Rollback]) -> Outcome:
     return await commit_deduplicated(call, command, body.request_id)
 
 
-async def _model_and_champion(call: RequestContext, body: Promotion) -> tuple[str, str]:
+async def _read_model_and_champion(call: RequestContext, body: Promotion) -> tuple[str, str]:
     """Return the digests of the requested model and the current champion. The latter is empty if there is none."""
 
-    def ask(state: State) -> tuple[str, str]:
+    def resolve_model_and_champion(state: State) -> tuple[str, str]:
         return PlayerNameResolver(state, body.config).model(body.model), state.index.champions.get(body.config, "")
 
-    return await read_state(call, ask)
+    return await read_state(call, resolve_model_and_champion)

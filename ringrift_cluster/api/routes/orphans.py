@@ -35,7 +35,7 @@ router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
 
 @router.get("/sync/orphans", dependencies=[READ], responses=refuses("unreachable"))
-async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
+async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
     """List the files from other clusters that this node stores.
 
     Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
@@ -50,7 +50,7 @@ async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
 
 
 @router.post("/sync/orphans/register", dependencies=[ADMIN])
-async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcomes:
+async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcomes:
     """Register files from another cluster as artifacts.
 
     Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
@@ -63,7 +63,7 @@ async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcome
 
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=refuses("unreachable"))
-async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
+async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
     """Delete files from other clusters that are stored on this node or in its bucket.
 
     Files that are registered in this cluster are never deleted.

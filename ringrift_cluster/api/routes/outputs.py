@@ -17,7 +17,7 @@ router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
 
 
 @router.get("/outputs", dependencies=[READ])
-def listing(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
+def list_output_files(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
     """List the output files of a work item or a test.
 
     Set either `work_id` or `test_id`. The work items of a test are listed newest first, and `limit` counts work items.
@@ -31,17 +31,17 @@ def listing(state: CurrentState, query: Query[OutputFilter]) -> OutputList:
             raise Problem(
                 Code.NOT_FOUND, f"no work item {query.work_id!r} is known; its retention period may have expired"
             )
-        _check_config(query, item.spec.config)
-        return OutputList(_item_outputs(state, item), "")
+        _check_config_matches_query(query, item.spec.config)
+        return OutputList(_list_item_outputs(state, item), "")
     test = state.plans.get(query.test_id) or state.gauntlets.get(query.test_id)
     if test is None:
         raise Problem(Code.NOT_FOUND, f"no A/B test, tournament or gating match {query.test_id!r} is known")
-    _check_config(query, test.spec.config)
+    _check_config_matches_query(query, test.spec.config)
     items, after = paginate(state.work, query, lambda item: item.spec.gauntlet == query.test_id)
-    return OutputList([output for item in items for output in _item_outputs(state, item)], after)
+    return OutputList([output for item in items for output in _list_item_outputs(state, item)], after)
 
 
-def _check_config(query: OutputFilter, config: str) -> None:
+def _check_config_matches_query(query: OutputFilter, config: str) -> None:
     if query.config not in ("", config):
         raise Problem(
             Code.INVALID,
@@ -50,7 +50,7 @@ def _check_config(query: OutputFilter, config: str) -> None:
         )
 
 
-def _item_outputs(state: State, item: Work) -> list[OutputFile]:
+def _list_item_outputs(state: State, item: Work) -> list[OutputFile]:
     # The outputs of an unfinished job are its checkpoints.
     job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED else None
     files = []

@@ -62,7 +62,7 @@ def list_gpus(state: CurrentState, query: Query[OfNode]) -> GpuList:
 
 
 @gpus_router.post("/admin/gpus/drain", dependencies=[ADMIN])
-async def drain(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
+async def drain_gpu(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
     """Drain one GPU.
 
     No new jobs are scheduled on the GPU. Its running jobs continue, and the node's other GPUs are unaffected.
@@ -73,7 +73,7 @@ async def drain(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
 
 
 @gpus_router.post("/admin/gpus/undrain", dependencies=[ADMIN])
-async def undrain(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
+async def undrain_gpu(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
     """Resume scheduling jobs on a drained GPU.
 
     This also applies to a GPU that its node drained as suspect. The GPU stays unavailable while the node still detects
@@ -86,7 +86,7 @@ router = APIRouter(tags=["nodes"], route_class=ApiRoute)
 
 
 @router.get("/peers", dependencies=[READ])
-def listing(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
+def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     """List all known nodes."""
     validate_status_filter(query.status, PeerStatus)
     peers, after = paginate(state.peers, query, lambda peer: query.status in ("", peer.status))
@@ -95,7 +95,7 @@ def listing(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
 
 
 @router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=refuses("unreachable"))
-async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
+async def get_gpu_memory_usage(call: CurrentCall, peer_id: str) -> GpuUses | Response:
     """Get the GPU memory usage of each job on a node.
 
     The values come from the node's latest GPU scan, which is at most one minute old. GPUs that do not report memory
@@ -118,7 +118,7 @@ async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
 
 
 @router.get("/peers/{peer_id:any}", dependencies=[READ])
-def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
+def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
     """Get a node, its jobs, the reason it receives no more work, and the artifacts stored only on it."""
     peer = state.peers.get(peer_id)
     if peer is None:
@@ -131,7 +131,7 @@ def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))
-async def heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
+async def record_heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
     """Record a node's heartbeat.
 
     The body is JSON, or msgpack with `Content-Type: application/msgpack`. The response is sent after the heartbeat has

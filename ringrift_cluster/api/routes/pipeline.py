@@ -23,7 +23,7 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 
 
 @router.get("/pipeline/status", dependencies=[READ])
-async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
+async def get_pipeline_status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
     """Get the status of each training pipeline stage.
 
     For every config, the stages are listed in order: self-play, preprocessing, training, later stages and evaluation.
@@ -32,7 +32,7 @@ async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
     # Cache `SchedulingExplainer` so that the scheduling pass is computed once, not once per config.
     cached_reasons = cache(SchedulingExplainer)
 
-    def of(state: State, key: str) -> Pipeline | None:
+    def get_cached_pipeline_status(state: State, key: str) -> Pipeline | None:
         config = state.config(key)
         if config is None:
             return None
@@ -40,7 +40,7 @@ async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
             state, key, lambda: build_pipeline_status(state, key, config, cached_reasons(state))
         )
 
-    pipelines = await read_state_per_key(call, lambda state: [*state.configs()], of, query)
+    pipelines = await read_state_per_key(call, lambda state: [*state.configs()], get_cached_pipeline_status, query)
     return PipelineStatus([entry for entry in pipelines if entry is not None])
 
 
@@ -51,10 +51,10 @@ MAX_MODELS = 16
 def build_pipeline_status(state: State, key: str, config: GameConfig, reasons: SchedulingExplainer) -> Pipeline:
     """Return the status of a config's stages, in pipeline order."""
     names = [name for name in config.stages if name != "initial" or not queries.champion_digest(state, key)]
-    return Pipeline(key, [_stage_view(state, key, config, name, reasons) for name in names], state.now_ms)
+    return Pipeline(key, [_build_stage_view(state, key, config, name, reasons) for name in names], state.now_ms)
 
 
-def _stage_view(state: State, key: str, config: GameConfig, name: str, reasons: SchedulingExplainer) -> StageView:
+def _build_stage_view(state: State, key: str, config: GameConfig, name: str, reasons: SchedulingExplainer) -> StageView:
     running = state.index.count_open_items(name, key, WorkStatus.RUNNING)
     starting = state.index.count_open_items(name, key, WorkStatus.CLAIMED)
     pending = state.index.count_open_items(name, key, WorkStatus.PENDING)

@@ -32,7 +32,7 @@ MAX_JOBS = 20
 
 
 @router.get("/projects", dependencies=[READ])
-def listing(state: CurrentState, query: Query[View]) -> ProjectList:
+def list_projects(state: CurrentState, query: Query[View]) -> ProjectList:
     """List projects and their code versions.
 
     Each version includes the jobs that are running it and the nodes on which it is ready to run.
@@ -46,7 +46,7 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
         for digest, error in (peer.programs or {}).items():
             setup_errors[digest][name] = error
 
-    def view(version: ProjectVersion, project: ProjectVersions) -> VersionView:
+    def build_version_view(version: ProjectVersion, project: ProjectVersions) -> VersionView:
         artifact = state.artifacts.get(version.digest)
         return VersionView(
             version=version,
@@ -64,7 +64,7 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
                 name=name,
                 checkout=project.checkout,
                 templates=[key for key, template in state.templates().items() if template.project == name],
-                versions=[view(version, project) for version in reversed(project.versions)],
+                versions=[build_version_view(version, project) for version in reversed(project.versions)],
             )
             for name, project in state.projects().items()
         ]
@@ -72,34 +72,34 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
 
 
 @router.post("/projects/add", dependencies=[ADMIN])
-async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
+async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selected:
     """Add a code version to a project and, unless `select` is false, use it for new jobs.
 
     First upload the code archive as an artifact of kind `project`. Running jobs keep their current version.
     """
 
-    def change(state: State) -> tuple[str, ProjectVersions]:
+    def build_list_with_new_version(state: State) -> tuple[str, ProjectVersions]:
         old = state.project(body.project) or ProjectVersions((body.version,), body.version.digest, body.checkout)
         if not body.select and body.version.digest not in state.artifacts:
             raise Problem(Code.INVALID, f"version {body.version.digest[:12]} has not been uploaded; upload it first")
         add_version = add_and_select_version if body.select else add_unselected_version
         return body.project, add_version(old, body.version, versions.required_versions(state))
 
-    return await _commit_versions(call, change, body.request_id)
+    return await _commit_versions(call, build_list_with_new_version, body.request_id)
 
 
 @router.post("/projects/select", dependencies=[ADMIN])
-async def select(call: CurrentCall, body: Body[Selection]) -> Selected:
+async def select_code_version(call: CurrentCall, body: Body[Selection]) -> Selected:
     """Select the code version that new jobs run, for example to roll back.
 
     The change applies to all pipeline stages at the same time. Running jobs keep their current version.
     """
 
-    def change(state: State) -> tuple[str, ProjectVersions]:
+    def build_list_with_selected_version(state: State) -> tuple[str, ProjectVersions]:
         project, version = versions.resolve_code_version(state, body.version, body.project)
         return project, state.projects()[project].with_selected_version(version.digest)
 
-    return await _commit_versions(call, change, body.request_id)
+    return await _commit_versions(call, build_list_with_selected_version, body.request_id)
 
 
 async def _commit_versions(
@@ -107,7 +107,7 @@ async def _commit_versions(
 ) -> Selected:
     """Commit the project versions that `change` returns, failing if another client modifies them concurrently."""
 
-    def ask(state: State) -> tuple[str, ProjectVersions, str, str, int]:
+    def prepare_version_change(state: State) -> tuple[str, ProjectVersions, str, str, int]:
         project, new_versions = change(state)
         setting, old_versions = state.settings.get(f"project/{project}"), state.project(project)
         error = versions.version_list_error(state, project, new_versions)
@@ -121,7 +121,7 @@ async def _commit_versions(
 
     # A stale read could miss the newest version or report the wrong previously selected version.
     project, new_versions, error, previous, expected_version = await read_state(
-        call, ask, View(consistency=Consistency.LINEARIZABLE)
+        call, prepare_version_change, View(consistency=Consistency.LINEARIZABLE)
     )
     name = f"project/{project}"
     await check_feature_level(call, name, new_versions)

@@ -13,7 +13,7 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.voters import (
     VOTER_STATUS_TIMEOUT_S,
-    local_voter_list,
+    build_local_voter_list,
     query_voter,
     query_voter_statuses,
 )
@@ -29,7 +29,7 @@ MAX_LEADER_CHANGES = 20
 
 
 @router.get("/raft/quorum", dependencies=[READ])
-async def quorum(call: CurrentCall) -> Quorum:
+async def get_quorum_status(call: CurrentCall) -> Quorum:
     """Get the state of every voter, and the number of further failures that the quorum tolerates.
 
     The responding node queries the voters directly, so every node gives the same response, even without a leader. The
@@ -40,13 +40,13 @@ async def quorum(call: CurrentCall) -> Quorum:
     term = max([own_status.term, *(status.term for status in statuses.values())])
     # A leader of an earlier term has been deposed, even if it does not know that yet.
     leader = next((status for status in statuses.values() if status.role == "leader" and status.term == term), None)
-    progress = await _replication_progress(call, leader.node_id) if leader else {}
+    progress = await _fetch_replication_progress(call, leader.node_id) if leader else {}
     commit = max([own_status.commit, *(status.commit for status in statuses.values())])
     voter_names = (leader or own_status).voters
 
-    def build(state: State) -> Quorum:
+    def build_quorum_status(state: State) -> Quorum:
         voters = [
-            _voter_health(state, name, statuses, progress.get(name), commit, is_voter=name in voter_names)
+            _build_voter_health(state, name, statuses, progress.get(name), commit, is_voter=name in voter_names)
             for name in sorted({*voter_names, *progress})
         ]
         majority = len(voter_names) // 2 + 1
@@ -66,20 +66,20 @@ async def quorum(call: CurrentCall) -> Quorum:
             releases=dict(Counter(peer.facts.release for peer in state.peers.values())),
         )
 
-    return await read_state(call, build)
+    return await read_state(call, build_quorum_status)
 
 
-async def _replication_progress(call: RequestContext, leader: str) -> dict[str, VoterRow]:
+async def _fetch_replication_progress(call: RequestContext, leader: str) -> dict[str, VoterRow]:
     """Return the leader's view of each voter, or nothing if the leader does not respond."""
     if leader == call.services.replica.status().node_id:
-        voter_list: VoterList | None = await local_voter_list(call)
+        voter_list: VoterList | None = await build_local_voter_list(call)
     else:
         url = call.services.voter_address(leader) or ""
         voter_list = await query_voter(call, url, "/raft/voters?local=true", VoterList, VOTER_STATUS_TIMEOUT_S)
     return {row.node_id: row for row in voter_list.voters if row.state != "unknown"} if voter_list else {}
 
 
-def _voter_health(
+def _build_voter_health(
     state: State,
     name: str,
     statuses: Mapping[str, ReplicaStatus],
@@ -90,7 +90,7 @@ def _voter_health(
 ) -> VoterHealth:
     """Combine a voter's own status with the leader's view of it. The leader's view decides whether it is healthy."""
     status, peer = statuses.get(name), state.peers.get(name)
-    problem = _describe_problem(name, statuses, progress)
+    problem = _describe_voter_problem(name, statuses, progress)
     applied = status.applied if status else None
     return VoterHealth(
         node_id=name,
@@ -105,7 +105,7 @@ def _voter_health(
     )
 
 
-def _describe_problem(name: str, statuses: Mapping[str, ReplicaStatus], progress: VoterRow | None) -> str:
+def _describe_voter_problem(name: str, statuses: Mapping[str, ReplicaStatus], progress: VoterRow | None) -> str:
     if progress is not None:
         if progress.state == "voter":
             return ""

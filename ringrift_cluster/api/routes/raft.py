@@ -74,7 +74,7 @@ class DelegatedResponse(Response):
         "no_leader",
     ),
 )
-async def passed(call: CurrentCall) -> DelegatedResponse:
+async def serve_replication_feed(call: CurrentCall) -> DelegatedResponse:
     """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
@@ -89,7 +89,7 @@ _decode = msgspec.msgpack.Decoder(list[bytes]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Patience(Struct, frozen=True, forbid_unknown_fields=True):
+class ProposalQuery(Struct, frozen=True, forbid_unknown_fields=True):
     timeout: Annotated[float, Meta(gt=0, le=60, description="Seconds to wait for the commit.")] = 10.0
 
 
@@ -101,7 +101,7 @@ class Patience(Struct, frozen=True, forbid_unknown_fields=True):
     ),
     openapi_extra=declare_binary_body(MSGPACK),
 )
-async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
+async def propose_encoded_commands(call: CurrentCall, query: Query[ProposalQuery]) -> Response:
     """Commit encoded commands to the Raft log.
 
     The body is a msgpack array of binary strings, each of which is one encoded command.
@@ -135,7 +135,7 @@ async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
 
 
 @router.get("/election/leader", dependencies=[READ])
-async def leader(call: CurrentCall) -> Leader:
+async def get_leader(call: CurrentCall) -> Leader:
     """Get the current leader.
 
     The response reflects this node's current view. The leader is null if this node does not know of one.
@@ -147,7 +147,7 @@ async def leader(call: CurrentCall) -> Leader:
 
 
 @router.get("/raft/state", dependencies=[READ])
-async def state(call: CurrentCall) -> ReplicaStatus:
+async def get_replica_status(call: CurrentCall) -> ReplicaStatus:
     """Get the Raft status of this replica.
 
     The response contains the most recently published values, so the request is cheap and never blocks.
@@ -171,7 +171,7 @@ def classify_connectivity(status: ReplicaStatus) -> str:
 
 
 @router.get("/raft/status", dependencies=[READ])
-async def status(call: CurrentCall) -> RaftStatus:
+async def get_raft_status(call: CurrentCall) -> RaftStatus:
     """Get a summary of the Raft consensus status."""
     replica_status = call.services.replica.status()
     return build_response(

@@ -51,7 +51,7 @@ def _require_tunnel_server(call: RequestContext) -> TunnelServer:
     return tunnel
 
 
-class Holder(Struct, frozen=True, forbid_unknown_fields=True):
+class OpenChannelQuery(Struct, frozen=True, forbid_unknown_fields=True):
     #: ID of the node that opens the channel.
     node_id: Annotated[Id, Meta(description="The ID of the follower that opens the tunnel.")]
 
@@ -65,7 +65,7 @@ class Holder(Struct, frozen=True, forbid_unknown_fields=True):
         "other_site",
     ),
 )
-async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
+async def open_relay_channel(call: CurrentCall, query: Query[OpenChannelQuery]) -> StreamingResponse:
     """Open a reverse tunnel (channel) from a node to this voter.
 
     Every follower opens a channel. The voter sends requests through it as frames, and the follower responds to each
@@ -82,16 +82,16 @@ async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
     except TunnelBusy as error:
         raise Problem("busy", str(error)) from None
 
-    async def leave() -> None:
+    async def close_channel() -> None:
         tunnel.close_channel(opened)
 
-    return ForwardedResponse(tunnel.frames(opened), leave, "application/octet-stream")
+    return ForwardedResponse(tunnel.frames(opened), close_channel, "application/octet-stream")
 
 
 @router.post(
     "/relay/answers/{answer_id}", dependencies=[NODE], openapi_extra=declare_binary_body("application/octet-stream")
 )
-async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
+async def receive_relayed_response(call: CurrentCall, answer_id: str) -> Answered:
     """Send the response to a request that was received through a channel.
 
     The request body is a sequence of frames: the response headers, then the response body in chunks, with keepalive
@@ -120,7 +120,7 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
         "no_channel",
     ),
 )
-async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedResponse:
+async def forward_to_node(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedResponse:
     """Forward a request to another node of the cluster.
 
     Only these paths can be forwarded: job logs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans. An
@@ -134,19 +134,19 @@ async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedRespon
     return as_framed_response(response)
 
 
-class Whom(Struct, frozen=True, forbid_unknown_fields=True):
+class RelayStatusQuery(Struct, frozen=True, forbid_unknown_fields=True):
     local: Annotated[bool, Meta(description="List only the channels that are connected to this node.")] = False
 
 
 @router.get("/relay/status", dependencies=[READ])
-async def status(call: CurrentCall, query: Query[Whom]) -> RelayStatus:
+async def list_relay_channels(call: CurrentCall, query: Query[RelayStatusQuery]) -> RelayStatus:
     """List the open relay channels.
 
     Each voter reports the channels that are connected to it.
     """
     services = call.services
     own_node_id = services.replica.status().node_id
-    channels = _channel_rows(services.links.tunnel_server, own_node_id)
+    channels = _build_channel_rows(services.links.tunnel_server, own_node_id)
     other_voters = (
         {}
         if query.local
@@ -165,7 +165,7 @@ async def status(call: CurrentCall, query: Query[Whom]) -> RelayStatus:
     return RelayStatus(channels, unreachable, services.links.channel() if services.links.channel is not None else None)
 
 
-def _channel_rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
+def _build_channel_rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
     if tunnel is None:
         return []
     return [
@@ -187,7 +187,7 @@ def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summ
             statuses=(200, 503),
         ),
     )
-    async def look(call: CurrentCall, node_id: str) -> ForwardedResponse:
+    async def relay_monitoring_request(call: CurrentCall, node_id: str) -> ForwardedResponse:
         """Any node can relay this request, for monitoring tools that can select a target node only by URL path."""
         request = ForwardedRequest("GET", f"/{what}")
         try:

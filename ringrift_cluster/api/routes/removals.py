@@ -26,7 +26,7 @@ MIN_DIGITS = 8
 
 
 @router.post("/artifacts/remove", dependencies=[ADMIN])
-async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
+async def remove_artifacts(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
     """Remove artifacts from the cluster and delete their copies.
 
     Pipeline training jobs that read a removed artifact are cancelled and requeued without it. The request is rejected
@@ -34,12 +34,12 @@ async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
     work items in `cancelled`.
     """
     view = View(consistency=Consistency.LINEARIZABLE)
-    artifacts = await read_state(call, lambda state: _removal_candidates(state, body), view)
+    artifacts = await read_state(call, lambda state: _list_removal_candidates(state, body), view)
     command = RemoveArtifacts(body.reason or "removed by an operator", _resolve_digests(artifacts, body))
     return await commit_deduplicated(call, command, body.request_id)
 
 
-def _removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:
+def _list_removal_candidates(state: State, body: FileRemoval) -> list[Artifact]:
     return [
         artifact
         for artifact in state.artifacts.values()

@@ -50,7 +50,7 @@ router = APIRouter(tags=["schedule"], route_class=ApiRoute)
 
 
 @router.get("/schedule", dependencies=[READ])
-def schedule(state: CurrentState, query: Query[View]) -> Schedule:
+def get_schedule(state: CurrentState, query: Query[View]) -> Schedule:
     """Get the scheduler's shares, priorities and measured speeds.
 
     The values are computed from the cluster state by the same functions that queue and schedule work.
@@ -59,7 +59,7 @@ def schedule(state: CurrentState, query: Query[View]) -> Schedule:
 
 
 @router.get("/schedule/nodes", dependencies=[READ])
-def ranking(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
+def rank_nodes_for_work(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
     """Rank the nodes in the order in which they would be assigned a work item.
 
     Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.
@@ -80,12 +80,14 @@ def build_schedule(state: State) -> Schedule:
     max_jobs = max_jobs_per_gpu(state)
     return Schedule(
         kinds=[
-            KindShare(kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _usage_fraction(used, kinds))
+            KindShare(
+                kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _fraction_of_total_usage(used, kinds)
+            )
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
         ],
-        configs=_config_shares(state, balance, progress_by_config, priority_by_config, nodes.time),
-        nodes=_node_job_targets(state),
+        configs=_build_config_shares(state, balance, progress_by_config, priority_by_config, nodes.time),
+        nodes=_compute_node_job_targets(state),
         jobs_per_gpu={
             name: min(max_jobs(name), state.limits.jobs_per_gpu)
             for name in sorted({gpu.name for peer in state.peers.values() for gpu in peer.facts.gpus})
@@ -106,7 +108,7 @@ def build_schedule(state: State) -> Schedule:
     )
 
 
-def _config_shares(
+def _build_config_shares(
     state: State,
     balance: FairShareBalance,
     progress_by_config: Mapping[str, LearningProgress],
@@ -143,12 +145,12 @@ def _config_shares(
     ]
 
 
-def _usage_fraction(value: float, claims: ShareTracker) -> float:
+def _fraction_of_total_usage(value: float, claims: ShareTracker) -> float:
     """Return `value` as a fraction of the total usage."""
     return round(value / max(sum(claims.used.values()), 1.0), 4)
 
 
-def _node_job_targets(state: State) -> list[NodeTarget]:
+def _compute_node_job_targets(state: State) -> list[NodeTarget]:
     """Return each node's target and current job counts. The target is the maximum over all enabled configs."""
     targets: Counter[str] = Counter()
     for needs in {state.resource_needs(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
@@ -162,18 +164,18 @@ def _summarize_selfplay_diversity(state: State) -> Diversity:
     jobs = list(
         islice((job for job in latest if job.work_type == "selfplay" and job.work in state.work), DIVERSITY_SAMPLE_JOBS)
     )
-    played = [_params_and_games(state, job) for job in jobs]
+    played = [_get_job_params_and_game_count(state, job) for job in jobs]
     return Diversity(
         jobs=len(jobs),
-        boards=_game_shares_by_name((params.get("board", "none"), games) for params, games in played),
-        players=_game_shares_by_name((params.get("players", "none"), games) for params, games in played),
-        engines=_game_shares_by_name((params.get("engine", "none"), games) for params, games in played),
-        difficulty=_game_shares_by_name((params.get("simulations", "none"), games) for params, games in played),
-        opponents=_game_shares_by_name((params.get("opponent", "itself"), games) for params, games in played),
+        boards=_compute_game_fractions((params.get("board", "none"), games) for params, games in played),
+        players=_compute_game_fractions((params.get("players", "none"), games) for params, games in played),
+        engines=_compute_game_fractions((params.get("engine", "none"), games) for params, games in played),
+        difficulty=_compute_game_fractions((params.get("simulations", "none"), games) for params, games in played),
+        opponents=_compute_game_fractions((params.get("opponent", "itself"), games) for params, games in played),
     )
 
 
-def _params_and_games(state: State, job: Job) -> tuple[dict[str, str], int]:
+def _get_job_params_and_game_count(state: State, job: Job) -> tuple[dict[str, str], int]:
     """Return the parameters that a job used and the number of games that it played."""
     spec = state.work[job.work].spec
     template = state.template(spec.template)
@@ -182,7 +184,7 @@ def _params_and_games(state: State, job: Job) -> tuple[dict[str, str], int]:
     return {**params, **({"engine": engine} if engine else {})}, job.counts.get("games", 0)
 
 
-def _game_shares_by_name(played: Iterable[tuple[str, int]]) -> dict[str, float]:
+def _compute_game_fractions(played: Iterable[tuple[str, int]]) -> dict[str, float]:
     """Return each name's fraction of all games, for the 20 most frequent names in descending order."""
     counts = Counter[str]()
     for name, games in played:

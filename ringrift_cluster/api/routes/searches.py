@@ -67,7 +67,7 @@ def _build_evaluation_item(body: SearchStart, name: str) -> AddWork | None:
 
 
 @router.post("/cmaes/start", dependencies=[SUBMIT])
-async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
+async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     """Start a CMA-ES search for a program's best parameters.
 
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
@@ -77,7 +77,7 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     space = tuple(range_to_dimension(key, parameter) for key, parameter in body.space.items())
     evaluation = _build_evaluation_item(body, name)
     if body.key:
-        space, evaluation = await read_state(call, lambda state: _heuristic_tuning_setup(state, name, body, space))
+        space, evaluation = await read_state(call, lambda state: _prepare_heuristic_tuning(state, name, body, space))
     elif not space:
         message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
         raise Problem(Code.INVALID, message)
@@ -101,10 +101,10 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         level = await read_state(call, lambda state: state.cluster.feature_level)
         # The A/B test that follows a heuristic search already measures the best weights with new games.
         confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
-    return await commit_command(call, _with_options(command, confirmations))
+    return await commit_command(call, _convert_to_version_2_if_needed(command, confirmations))
 
 
-def _with_options(command: StartSearch, confirmations: int) -> StartSearch:
+def _convert_to_version_2_if_needed(command: StartSearch, confirmations: int) -> StartSearch:
     """Return version 2 of the command if the search has confirmations, or names that a `Dimension` cannot store."""
     names = tuple(dimension.name for dimension in command.space)
     try:
@@ -115,7 +115,7 @@ def _with_options(command: StartSearch, confirmations: int) -> StartSearch:
     return StartSearch2(**asdict(command), confirmations=confirmations) if confirmations else command
 
 
-def _heuristic_tuning_setup(
+def _prepare_heuristic_tuning(
     state: State, name: str, body: SearchStart, space: tuple[Dimension, ...]
 ) -> tuple[tuple[Dimension, ...], AddWork]:
     """Return the search space and the evaluation work item for tuning the weights of a config's heuristic."""
@@ -151,14 +151,14 @@ async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
         raise Problem(Code.INVALID, errors[0])
 
 
-def _abtest_id(state: State, search: Search) -> str:
+def _find_abtest_of_best_weights(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
     item = state.work.get(weights_export_item_name(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
     return heuristics.weights_test_name(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
-def _estimate(search: Search) -> Estimate | None:
+def _estimate_confirmed_fitness(search: Search) -> Estimate | None:
     """Return the mean of the confirmations and its confidence interval from Student's t distribution."""
     values = [float(value) for value in search.confirmation.values or ()] if search.confirmation else []
     if len(values) < 2:
@@ -168,7 +168,7 @@ def _estimate(search: Search) -> Estimate | None:
     return Estimate(mean, mean - half_width, mean + half_width, len(values))
 
 
-def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
+def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
     """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
     unreported_status = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
@@ -193,22 +193,24 @@ def search_view(row: Search, detailed: bool, test_id: str = "") -> SearchState:
         else None,
         candidates=candidates,
         test_id=test_id,
-        estimate=_estimate(row),
+        estimate=_estimate_confirmed_fitness(row),
         confirmations=confirmation_count(row),
     )
 
 
 @router.get("/cmaes/status", dependencies=[READ])
-def status(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
+def list_searches(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
     """List parameter searches, newest first.
 
     If `search_id` is set, the response contains only that search, including the candidates of its current generation.
     """
     if query.search_id:
         search = _require_search(state, query.search_id)
-        return SearchList([search_view(search, detailed=True, test_id=_abtest_id(state, search))], "")
+        return SearchList(
+            [build_search_view(search, detailed=True, test_id=_find_abtest_of_best_weights(state, search))], ""
+        )
     searches, after = paginate(state.searches, query, lambda search: True)
-    return SearchList([search_view(search, detailed=False) for search in searches], after)
+    return SearchList([build_search_view(search, detailed=False) for search in searches], after)
 
 
 def _require_search(state: State, name: str) -> Search:
@@ -219,7 +221,7 @@ def _require_search(state: State, name: str) -> Search:
 
 
 @router.post("/cmaes/report", dependencies=[SUBMIT])
-async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
+async def report_candidate_fitness(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
     """Report the fitness value of a search candidate.
 
     Repeated reports are deduplicated. A value is rejected if it is for an earlier generation or differs from the value
@@ -238,7 +240,7 @@ async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
 
 
 @router.post("/cmaes/cancel", dependencies=[SUBMIT])
-async def cancel(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
+async def cancel_search(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
     """Cancel a parameter search.
 
     Its unfinished evaluations are cancelled. The best parameters found so far are kept.
@@ -247,7 +249,7 @@ async def cancel(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
 
 
 @router.post("/cmaes/apply", dependencies=[ADMIN])
-async def apply(call: CurrentCall, body: Body[SearchApply]) -> Outcome:
+async def apply_best_parameters(call: CurrentCall, body: Body[SearchApply]) -> Outcome:
     """Write a search's best parameters to a cluster setting.
 
     Other parameters in the setting are preserved.

@@ -39,7 +39,7 @@ from statemachine.state import State
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 
 
-def setting_view(setting: Setting, level: int) -> SettingView:
+def build_setting_view(setting: Setting, level: int) -> SettingView:
     """Return the API view of a setting, with defaults filled in for omitted fields.
 
     Only fields that exist at feature level `level` are included, so that any node accepts the value if it is written
@@ -51,7 +51,7 @@ def setting_view(setting: Setting, level: int) -> SettingView:
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
-def default_setting_view(name: str, level: int) -> SettingView | None:
+def build_default_setting_view(name: str, level: int) -> SettingView | None:
     """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
@@ -63,27 +63,27 @@ def default_setting_view(name: str, level: int) -> SettingView | None:
 
 
 @router.get("/settings", dependencies=[READ])
-async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
+async def list_settings(call: CurrentCall, query: Query[Page]) -> SettingList:
     """List all cluster settings."""
 
-    def ask(state: State) -> tuple[list[Setting], int]:
+    def read_settings_and_level(state: State) -> tuple[list[Setting], int]:
         return [setting for _, setting in sorted(state.settings.items())], state.cluster.feature_level
 
-    stored_settings, level = await read_state(call, ask, query)
+    stored_settings, level = await read_state(call, read_settings_and_level, query)
     stored_names = {setting.name for setting in stored_settings}
     defaults = [
         default
         for name in settings_codec.GROUPS
-        if name not in stored_names and (default := default_setting_view(name, level))
+        if name not in stored_names and (default := build_default_setting_view(name, level))
     ]
-    return SettingList([*defaults, *(setting_view(setting, level) for setting in stored_settings)])
+    return SettingList([*defaults, *(build_setting_view(setting, level) for setting in stored_settings)])
 
 
 @router.get("/settings/{name:any}", dependencies=[READ])
-def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
+def get_setting(state: CurrentState, name: str, query: Query[View]) -> SettingView:
     """Get a cluster setting."""
     setting, level = state.settings.get(name), state.cluster.feature_level
-    view = setting_view(setting, level) if setting else default_setting_view(name, level)
+    view = build_setting_view(setting, level) if setting else build_default_setting_view(name, level)
     if view is None:
         group = name.partition("/")[0]
         if (
@@ -112,7 +112,7 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
 
 
 @router.put("/settings/{name:any}", dependencies=[ADMIN])
-async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
+async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
     """Change a cluster setting.
 
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
@@ -164,7 +164,7 @@ def _normalize_value(name: str, text: str) -> str:
 
 
 @router.post("/settings/remove", dependencies=[ADMIN])
-async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
+async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
     """Remove a controller's setting.
 
     The controller then runs with its defaults. This route can also remove a misspelled controller name that an earlier

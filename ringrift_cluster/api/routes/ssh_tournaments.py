@@ -51,7 +51,7 @@ router = APIRouter(tags=["ssh-tournaments"], route_class=ApiRoute)
 
 
 @router.post("/ssh_tournament/run", dependencies=[SUBMIT])
-async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentStarted:
+async def start_ssh_tournament(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentStarted:
     """Start a tournament on SSH hosts.
 
     Every pair of participants plays `games_per_matchup` games, in one or more work items.
@@ -87,7 +87,9 @@ async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentS
 
 
 @router.get("/ssh_tournament/status", dependencies=[READ])
-async def status(call: CurrentCall, query: Query[SshTournamentQuery]) -> SshTournamentList | SshTournament:
+async def get_ssh_tournament_status(
+    call: CurrentCall, query: Query[SshTournamentQuery]
+) -> SshTournamentList | SshTournament:
     """Get the status and standings of a tournament on SSH hosts.
 
     The results are computed from the work items. Each game counts once, even if its item was retried. Without `run_id`,
@@ -100,7 +102,7 @@ async def status(call: CurrentCall, query: Query[SshTournamentQuery]) -> SshTour
 
 
 @router.post("/ssh_tournament/cancel", dependencies=[SUBMIT])
-async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTournamentCancelled:
+async def cancel_ssh_tournament(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTournamentCancelled:
     """Cancel a tournament on SSH hosts.
 
     Pending work items are cancelled and running jobs are asked to stop. Games from completed items still count.
@@ -111,7 +113,7 @@ async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTourn
     """
     # Use a linearizable read, because the tournament may have just been added through another node.
     items, _ = await read_state(
-        call, lambda state: tournament_work_items(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
+        call, lambda state: find_tournament_work_items(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
     )
     open_items = [item for item in items if item.status in OPEN_WORK]
     reason, by = body.reason or f"the tournament {body.run_id} was cancelled", call.caller.name
@@ -133,47 +135,49 @@ MAX_PARTICIPANTS = 256
 WON, DRAWN, LOST = "wins_a", "draws", "wins_b"
 
 
-def work_id(run_id: str, number: int) -> str:
+def build_work_id(run_id: str, number: int) -> str:
     return f"ssh-tournament/{run_id}/{number}"
 
 
-def _int_param(item: Work, name: str) -> int:
+def _parse_int_param(item: Work, name: str) -> int:
     """Return a work item's parameter as an integer, or 0 if it is invalid. Any submitter can set arbitrary text."""
     text = item.spec.params.get(name, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 0
 
 
-def tournament_work_items(state: State, run_id: str) -> tuple[list[Work], int]:
+def find_tournament_work_items(state: State, run_id: str) -> tuple[list[Work], int]:
     """Return a tournament's retained work items and its total item count. Raises Problem if the run is unknown."""
-    first = state.work.get(work_id(run_id, 0))
+    first = state.work.get(build_work_id(run_id, 0))
     if first is None:
         raise Problem(Code.NOT_FOUND, f"unknown tournament run {run_id!r}; its retention period may have expired")
-    return _items_from_first(state, first)
+    return _collect_items_of_same_tournament(state, first)
 
 
-def _items_from_first(state: State, first: Work) -> tuple[list[Work], int]:
-    total = max(1, min(_int_param(first, "shards"), MAX_SHARDS))
+def _collect_items_of_same_tournament(state: State, first: Work) -> tuple[list[Work], int]:
+    total = max(1, min(_parse_int_param(first, "shards"), MAX_SHARDS))
     id_prefix = first.work.removesuffix("0")
     return [item for n in range(total) if (item := state.work.get(f"{id_prefix}{n}")) is not None], total
 
 
 def is_first_item(item: Work) -> bool:
     """Return whether a work item is the first item of a tournament."""
-    return item.work == work_id(_run_id(item), 0)
+    return item.work == build_work_id(_extract_run_id(item), 0)
 
 
-def _run_id(item: Work) -> str:
+def _extract_run_id(item: Work) -> str:
     return item.work.removeprefix("ssh-tournament/").partition("/")[0]
 
 
 def summarize_tournament(state: State, first: Work) -> SshTournamentLine:
     """Summarize the tournament whose first work item is `first`."""
-    items, total = _items_from_first(state, first)
+    items, total = _collect_items_of_same_tournament(state, first)
     by_status = Counter(item.status for item in items)
-    return SshTournamentLine(_run_id(first), _run_status(by_status, total), by_status[WorkStatus.COMPLETED], total)
+    return SshTournamentLine(
+        _extract_run_id(first), _derive_tournament_status(by_status, total), by_status[WorkStatus.COMPLETED], total
+    )
 
 
-def _run_status(by_status: Counter[WorkStatus], total: int) -> str:
+def _derive_tournament_status(by_status: Counter[WorkStatus], total: int) -> str:
     if any(by_status[status] for status in OPEN_WORK):
         return "running"
     if by_status[WorkStatus.COMPLETED] == total:
@@ -183,31 +187,31 @@ def _run_status(by_status: Counter[WorkStatus], total: int) -> str:
 
 def build_tournament_status(state: State, run_id: str) -> SshTournament:
     """Compute a tournament's status and standings. Raises Problem if the run is unknown."""
-    items, total = tournament_work_items(state, run_id)
+    items, total = find_tournament_work_items(state, run_id)
     scores: dict[tuple[str, str], Counter[str]] = {}
     for item in items:
-        scores.setdefault(_item_participants(item), Counter()).update(_wins_draws_losses(state, item))
+        scores.setdefault(_get_item_participants(item), Counter()).update(_count_wins_draws_losses(state, item))
     pairs = [Pair(a, b, score.total(), score[WON], score[DRAWN], score[LOST]) for (a, b), score in scores.items()]
     by_status = Counter(item.status for item in items)
     return SshTournament(
         run_id=run_id,
-        status=_run_status(by_status, total),
+        status=_derive_tournament_status(by_status, total),
         items_done=by_status[WorkStatus.COMPLETED],
         items_total=total,
         by_status={str(status): count for status, count in sorted(by_status.items())},
         games_done=sum(pair.games for pair in pairs),
-        games_total=sum(_int_param(item, "games") for item in items),
-        items=[_item_state(state, item) for item in items],
+        games_total=sum(_parse_int_param(item, "games") for item in items),
+        items=[_build_item_state(state, item) for item in items],
         pairs=pairs,
-        standings=_standings(pairs),
+        standings=_compute_standings(pairs),
     )
 
 
-def _item_participants(item: Work) -> tuple[str, str]:
+def _get_item_participants(item: Work) -> tuple[str, str]:
     return item.spec.params.get("participant_a", ""), item.spec.params.get("participant_b", "")
 
 
-def _wins_draws_losses(state: State, item: Work) -> dict[str, int]:
+def _count_wins_draws_losses(state: State, item: Work) -> dict[str, int]:
     """Return the wins, draws and losses of a completed work item.
 
     Use the item's match record if there is one, and the item's own counts otherwise. A voided match contributes
@@ -223,20 +227,22 @@ def _wins_draws_losses(state: State, item: Work) -> dict[str, int]:
         return {}
     score = wins_draws_losses(match.result.tally)
     return dict(
-        zip((WON, DRAWN, LOST), score if match.result.a == _item_participants(item)[0] else score[::-1], strict=True)
+        zip(
+            (WON, DRAWN, LOST), score if match.result.a == _get_item_participants(item)[0] else score[::-1], strict=True
+        )
     )
 
 
-def _item_state(state: State, item: Work) -> ItemState:
+def _build_item_state(state: State, item: Work) -> ItemState:
     job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
-    games = _int_param(item, "games")
+    games = _parse_int_param(item, "games")
     host, reason = (job.peer if job else ""), item.reason if item.status is not WorkStatus.COMPLETED else ""
     return ItemState(
-        item.work, *_item_participants(item), games, item.status, item.attempts, host, reason, item.failed_on
+        item.work, *_get_item_participants(item), games, item.status, item.attempts, host, reason, item.failed_on
     )
 
 
-def _standings(pairs: Iterable[Pair]) -> list[Standing]:
+def _compute_standings(pairs: Iterable[Pair]) -> list[Standing]:
     scores: dict[str, Counter[str]] = {}
     for pair in pairs:
         scores.setdefault(pair.a, Counter()).update(won=pair.wins_a, drawn=pair.draws, lost=pair.wins_b)
@@ -304,7 +310,7 @@ def build_work_commands(
         pair = {"participant_a": a, "participant_b": b, "games": str(count), "seed": str(body.seed + number)}
         commands.append(
             AddWork(
-                work=work_id(body.run_id, number),
+                work=build_work_id(body.run_id, number),
                 work_type=WORK_TYPE,
                 config=f"{body.board}_{body.num_players}p",
                 priority=body.priority,

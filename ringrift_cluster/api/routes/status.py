@@ -47,7 +47,7 @@ from statemachine.state import State
 probes_router = APIRouter(tags=["probes"], route_class=ApiRoute)
 
 
-def liveness(services: Services) -> Health:
+def check_liveness(services: Services) -> Health:
     """Report whether this process is healthy. A missing leader or quorum does not make it unhealthy."""
     status = services.replica.status()
     ages = {name: round(age, 3) for name, age in services.process.loop_ages().items()}
@@ -71,19 +71,19 @@ def liveness(services: Services) -> Health:
 
 
 @probes_router.get("/health", responses={503: {}})
-async def health(call: CurrentCall) -> Health:
+async def serve_liveness_probe(call: CurrentCall) -> Health:
     """Check whether the node process is alive.
 
     The response status is 200 or 503. It does not depend on a quorum, so a process supervisor will not restart nodes
     just because there is no leader.
     """
-    report = liveness(call.services)
+    report = check_liveness(call.services)
     call.status = 200 if report.healthy else 503
     return report
 
 
 @probes_router.get("/probes/{peer_id:any}", dependencies=[NODE])
-async def probe(call: CurrentCall, peer_id: str) -> Probed:
+async def probe_node_reachability(call: CurrentCall, peer_id: str) -> Probed:
     """Check whether this node can reach another node.
 
     The leader sends this request before it declares an unresponsive node dead. Only the target node's registered
@@ -96,7 +96,7 @@ async def probe(call: CurrentCall, peer_id: str) -> Probed:
     return Probed(peer_id, http is not None and await is_node_reachable(http, peer_id, peer_read.value.address))
 
 
-def readiness(status: ReplicaStatus, closing: bool) -> Readiness:
+def check_readiness(status: ReplicaStatus, closing: bool) -> Readiness:
     """Report whether this node is ready to serve requests."""
     if closing:
         return Readiness(False, "this node is shutting down")
@@ -116,12 +116,12 @@ def readiness(status: ReplicaStatus, closing: bool) -> Readiness:
 
 
 @probes_router.get("/ready", responses={503: {}})
-async def ready(call: CurrentCall) -> Readiness:
+async def serve_readiness_probe(call: CurrentCall) -> Readiness:
     """Check whether the node is ready to serve requests.
 
     The response status is 200 if the node is ready, or 503 with the reason if it is not.
     """
-    report = readiness(call.services.replica.status(), call.services.process.closing())
+    report = check_readiness(call.services.replica.status(), call.services.process.closing())
     call.status = 200 if report.ready else 503
     return report
 
@@ -150,7 +150,7 @@ def _build_subscription_status(
     return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
 
 
-def _legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
+def _build_legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
     """Map each loop name of the legacy orchestrator to the status of the loop that now does its work."""
     legacy_loops = {}
     for name, (done_by, description) in OLD_LOOPS.items():
@@ -210,7 +210,7 @@ def build_status(
             ),
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_legacy_loop_statuses(loops, status)} if with_loops else {},
+        loops={**loops, **_build_legacy_loop_statuses(loops, status)} if with_loops else {},
         event_subscription_status=_build_subscription_status(services, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
@@ -227,23 +227,23 @@ def build_status(
 
 
 @router.get("/status", dependencies=[READ])
-async def page(call: CurrentCall, query: Query[StatusQuery]) -> Status:
+async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> Status:
     """Get an overview of the whole cluster.
 
     The response is built from incrementally updated counters, so its cost does not depend on the size of the cluster
     state. In a cluster with hundreds of machines, alerts may be a few seconds old.
     """
 
-    def ask(state: State) -> tuple[Overview, AlertSummary]:
+    def read_overview_and_alerts(state: State) -> tuple[Overview, AlertSummary]:
         return queries.cluster_overview(state), call.services.worries.of(state)
 
-    view, (stalled, alarms) = await read_state(call, ask, query)
+    view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)
     alarms = (*alarms, *call.services.trends())
     return build_status(call.services, view, stalled, alarms, call.index or 0, with_loops=query.loops)
 
 
 @router.get("/progress", dependencies=[READ])
-def progress(state: CurrentState, query: Query[View]) -> LoopProgress:
+def get_training_progress(state: CurrentState, query: Query[View]) -> LoopProgress:
     """Get the progress of the training pipeline."""
     view = queries.cluster_overview(state)
     counts = view.work_by_status
@@ -256,24 +256,24 @@ def progress(state: CurrentState, query: Query[View]) -> LoopProgress:
     )
 
 
-def _describe_problem(code: str) -> ProblemKind:
+def _describe_error_code(code: str) -> ProblemKind:
     kind = ERROR_KINDS[code]
     return ProblemKind(str(code), kind.status, kind.title, kind.retry_after_s)
 
 
 @router.get("/problems", dependencies=[READ])
-async def problem_kinds(call: CurrentCall) -> ProblemKinds:
+async def list_error_codes(call: CurrentCall) -> ProblemKinds:
     """List all error codes.
 
     Each entry maps an error code to its HTTP status. The `type` field of a problem document links to the corresponding
     entry.
     """
-    return ProblemKinds([_describe_problem(code) for code in ERROR_KINDS])
+    return ProblemKinds([_describe_error_code(code) for code in ERROR_KINDS])
 
 
 @router.get("/problems/{code}", dependencies=[READ])
-async def problem_kind(call: CurrentCall, code: str) -> ProblemKind:
+async def get_error_code(call: CurrentCall, code: str) -> ProblemKind:
     """Get the description of an error code."""
     if code not in ERROR_KINDS:
         raise Problem(Code.NOT_FOUND, f"unknown error code {code!r}; GET /problems lists all codes")
-    return _describe_problem(code)
+    return _describe_error_code(code)

@@ -48,22 +48,22 @@ MAX_MESSAGE_CHARS = 200
 
 
 @router.get("/search/jobs", dependencies=[READ])
-async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
+async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
     """Search active and finished jobs.
 
     `text` is matched against the job's ID, work type, config, node, error class and error message.
     """
-    statuses = _requested_statuses(query.status, Actual)
+    statuses = _parse_status_filter(query.status, Actual)
 
-    def newest_first(state: State) -> tuple[list[Job], int]:
+    def list_jobs_newest_first(state: State) -> tuple[list[Job], int]:
         if statuses <= LIVE_JOB:
             live_jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
             return sorted(live_jobs, key=lambda job: -job.fence), state.now_ms
         return list(reversed(state.jobs.values())), state.now_ms
 
-    candidates, now_ms = await read_state(call, newest_first, query)
+    candidates, now_ms = await read_state(call, list_jobs_newest_first, query)
 
-    def keep(job: Job) -> bool:
+    def matches_filters(job: Job) -> bool:
         return (
             job.actual in statuses
             and query.node in ("", job.peer)
@@ -72,10 +72,10 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             and query.config in ("", job.config)
         )
 
-    def duration_ms(job: Job) -> int:
+    def job_duration_ms(job: Job) -> int:
         return max((job.finished_at_ms or now_ms) - job.started_at_ms, 0) if job.started_at_ms else 0
 
-    def text(job: Job) -> str:
+    def searchable_text(job: Job) -> str:
         return f"{job.job} {job.work_type} {job.config} {job.peer} {job.error_class} {job.error}"
 
     sort_keys: Mapping[str, Callable[[Job], Any]] = {
@@ -84,9 +84,11 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         "config": lambda job: job.config,
         "node": lambda job: natural_sort_key(job.peer),
         "status": lambda job: job.actual,
-        "duration": duration_ms,
+        "duration": job_duration_ms,
     }
-    page, total = await asyncio.to_thread(_select_page, candidates, query, keep, text, sort_keys.get(query.sort))
+    page, total = await asyncio.to_thread(
+        _select_page, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
+    )
     live_nodes = await read_state(call, lambda state: {job.peer for job in page if _is_alive(state, job.peer)})
     rows = [
         JobRow(
@@ -98,10 +100,10 @@ async def jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
             node_alive=job.peer in live_nodes,
             status=job.actual,
             granted_at_ms=job.granted_at_ms,
-            duration_ms=duration_ms(job),
+            duration_ms=job_duration_ms(job),
             counts=job.counts,
             total=job.total,
-            error=_first_line(job.error),
+            error=_truncate_to_first_line(job.error),
         )
         for job in page
     ]
@@ -113,15 +115,15 @@ def _is_alive(state: State, node: str) -> bool:
 
 
 @router.get("/search/work", dependencies=[READ])
-async def work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
+async def search_work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
     """Search work items of any status.
 
     `text` is matched against the item's ID, work type, config, template, error class and reason.
     """
-    statuses = _requested_statuses(query.status, WorkStatus)
+    statuses = _parse_status_filter(query.status, WorkStatus)
     candidates = await read_state(call, lambda state: list(reversed(state.work.values())), query)
 
-    def keep(item: Work) -> bool:
+    def matches_filters(item: Work) -> bool:
         spec = item.spec
         return (
             item.status in statuses
@@ -130,7 +132,7 @@ async def work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
             and query.test_id in ("", spec.gauntlet)
         )
 
-    def text(item: Work) -> str:
+    def searchable_text(item: Work) -> str:
         spec = item.spec
         return f"{spec.work} {spec.work_type} {spec.config} {spec.template} {item.error_class} {item.reason}"
 
@@ -142,7 +144,9 @@ async def work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
         "priority": lambda item: item.spec.priority,
         "attempts": lambda item: item.attempts,
     }
-    page, total = await asyncio.to_thread(_select_page, candidates, query, keep, text, sort_keys.get(query.sort))
+    page, total = await asyncio.to_thread(
+        _select_page, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
+    )
     rows = [
         WorkRow(
             work_id=item.work,
@@ -152,7 +156,7 @@ async def work_items(call: CurrentCall, query: Query[WorkSearch]) -> WorkTable:
             priority=item.spec.priority,
             attempts=item.attempts,
             created_at_ms=item.created_at_ms,
-            reason=_first_line(item.reason),
+            reason=_truncate_to_first_line(item.reason),
         )
         for item in page
     ]
@@ -176,7 +180,7 @@ _NODE_SORT_KEYS: Mapping[str, Callable[[NodeRow], Any]] = {
 
 
 @router.get("/search/nodes", dependencies=[READ])
-async def nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
+async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
     """Search nodes, and get the allocation and measured utilization of the cluster.
 
     `text` is matched against the node's ID, hardware, labels, release and jobs, and the reason why it is unschedulable.
@@ -192,12 +196,16 @@ async def nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
 
     candidates, summary = await read_state(call, read_rows, query)
 
-    def text(row: NodeRow) -> str:
+    def searchable_text(row: NodeRow) -> str:
         kind = "ephemeral" if row.ephemeral else ""
         return " ".join((row.node_id, kind, row.hardware, *row.labels, row.release, *row.jobs, row.reason))
 
     page, total = _select_page(
-        candidates, query, lambda row: query.state in (None, row.state), text, _NODE_SORT_KEYS.get(query.sort)
+        candidates,
+        query,
+        lambda row: query.state in (None, row.state),
+        searchable_text,
+        _NODE_SORT_KEYS.get(query.sort),
     )
     if idle_nodes := list(islice((row.node_id for row in page if _idle_capacity(row)), query.explain)):
         reasons = await read_state(call, lambda state: cache.idle_reasons(state, idle_nodes))
@@ -208,14 +216,14 @@ async def nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable:
 def _select_page(
     rows: Sequence[R],
     query: TableQuery,
-    keep: Callable[[R], bool],
-    text: Callable[[R], str],
+    matches_filters: Callable[[R], bool],
+    searchable_text: Callable[[R], str],
     sort_key: Callable[[R], Any] | None,
 ) -> tuple[list[R], int]:
     """Return the requested page and the number of matching rows. Without a sort key, `rows` are already in order."""
-    matches = list(filter(keep, rows))
+    matches = list(filter(matches_filters, rows))
     for word in query.text.casefold().split():
-        matches = [row for row in matches if word in text(row).casefold()]
+        matches = [row for row in matches if word in searchable_text(row).casefold()]
     total, end = len(matches), query.offset + query.limit
     if sort_key is not None:
         # A full sort of a large table would hold the interpreter lock long enough to delay Raft heartbeats.
@@ -225,7 +233,7 @@ def _select_page(
     return matches[query.offset : end], total
 
 
-def _requested_statuses(names: str, known: type[StrEnum]) -> frozenset[str]:
+def _parse_status_filter(names: str, known: type[StrEnum]) -> frozenset[str]:
     """Return the statuses in a comma-separated list, or all statuses if it is empty. Raises Problem."""
     statuses = split_commas(names)
     for status in statuses:
@@ -233,5 +241,5 @@ def _requested_statuses(names: str, known: type[StrEnum]) -> frozenset[str]:
     return frozenset(statuses or known)
 
 
-def _first_line(message: str) -> str:
+def _truncate_to_first_line(message: str) -> str:
     return message.partition("\n")[0][:MAX_MESSAGE_CHARS]

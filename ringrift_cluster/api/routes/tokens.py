@@ -26,7 +26,7 @@ router = APIRouter(tags=["tokens"], route_class=ApiRoute)
 
 
 @router.get("/tokens", dependencies=[ADMIN])
-def listing(state: CurrentState, query: Query[Page]) -> TokenList:
+def list_tokens(state: CurrentState, query: Query[Page]) -> TokenList:
     """List all tokens.
 
     Tokens that are no longer valid remain listed for a week. The root token from the node configuration is not listed.
@@ -40,7 +40,7 @@ def listing(state: CurrentState, query: Query[Page]) -> TokenList:
 
 
 @router.get("/tokens/own", dependencies=[READ])
-async def own(call: CurrentCall) -> OwnToken:
+async def get_caller_token(call: CurrentCall) -> OwnToken:
     """Get the name and permissions of the caller's token.
 
     If the cluster does not require tokens, the name is empty and every caller has all permissions.
@@ -49,7 +49,7 @@ async def own(call: CurrentCall) -> OwnToken:
 
 
 @router.post("/tokens", dependencies=[ADMIN])
-async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
+async def create_token(call: CurrentCall, body: Body[NewToken]) -> Made:
     """Create a token.
 
     The secret appears only in the response and is never logged. If the response is lost, revoke the token and create
@@ -73,7 +73,7 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
 
 
 @router.post("/tokens/revoke", dependencies=[ADMIN])
-async def revoke(call: CurrentCall, body: Body[Revocation]) -> Outcome:
+async def revoke_token(call: CurrentCall, body: Body[Revocation]) -> Outcome:
     """Revoke a token immediately.
 
     Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
@@ -85,7 +85,7 @@ async def revoke(call: CurrentCall, body: Body[Revocation]) -> Outcome:
 
 
 @router.post("/tokens/join", dependencies=[JOIN])
-async def join(call: CurrentCall, body: Body[Joining]) -> Joined:
+async def redeem_join_token(call: CurrentCall, body: Body[Joining]) -> Joined:
     """Exchange a join token for a node token.
 
     Send this request to a voter, with the join token as the bearer token. Repeating the request with the same hash does

@@ -55,7 +55,7 @@ MAX_RATED_PAIRINGS = 5_000
 
 
 @router.post("/tournament/start", dependencies=[SUBMIT])
-async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStarted:
+async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> TournamentStarted:
     """Start a tournament.
 
     Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating matches.
@@ -74,17 +74,19 @@ async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStart
 
 
 @router.get("/tournament/bracket", dependencies=[READ])
-async def bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournament:
+async def get_tournament_bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournament:
     """Get a tournament's matches and standings.
 
     The standings are computed from the recorded matches. `elo` is relative to the mean of all players and uses only
     this tournament's games.
     """
     plan_rows = await read_plan(call, query.tournament_id, query, tests=False)
-    return await asyncio.to_thread(_tournament_view, plan_rows, await _relative_elo_ratings(call.services, plan_rows))
+    return await asyncio.to_thread(
+        _build_tournament_view, plan_rows, await _fit_relative_elo_ratings(call.services, plan_rows)
+    )
 
 
-def _tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
+def _build_tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = plan_rows.plan, plan_rows.plan.spec
     reading = read(plan, plan_rows.results)
     return Tournament(
@@ -97,18 +99,18 @@ def _tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, flo
         description=spec.note,
         games=spec.games,
         matches_done=sum(pairing.over and NOBODY not in (pairing.a, pairing.b) for pairing in reading.meetings),
-        matches=[match_view(pairing) for pairing in reading.meetings],
-        standings=[_standing_view(line, *elo.get(line.player, (None, None))) for line in reading.table],
+        matches=[build_match_view(pairing) for pairing in reading.meetings],
+        standings=[_build_standing_view(line, *elo.get(line.player, (None, None))) for line in reading.table],
         names=plan_rows.names,
     )
 
 
-def _standing_view(line: StandingsRow, elo: float | None, elo_error: float | None) -> Place:
+def _build_standing_view(line: StandingsRow, elo: float | None, elo_error: float | None) -> Place:
     points = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
     return Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
 
 
-def match_view(pairing: MatchState) -> MatchView:
+def build_match_view(pairing: MatchState) -> MatchView:
     status = "over" if pairing.over else "waiting" if pairing.a is None or pairing.b is None else "open"
     points = pairing.points_a / 2, pairing.points_b / 2
     return MatchView(
@@ -116,7 +118,7 @@ def match_view(pairing: MatchState) -> MatchView:
     )
 
 
-async def _relative_elo_ratings(services: Services, plan_rows: PlanDisplayData) -> dict[str, tuple[float, float]]:
+async def _fit_relative_elo_ratings(services: Services, plan_rows: PlanDisplayData) -> dict[str, tuple[float, float]]:
     """Return each player's Elo relative to the mean, with the half-width of its confidence interval.
 
     The result is empty if some players are not yet connected through common opponents, or if there are too many
@@ -142,7 +144,7 @@ def _results_connect_all_players(results: Results) -> bool:
 
 
 @router.post("/tournament/result", dependencies=[SUBMIT])
-async def result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
+async def record_tournament_result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
     """Record tournament games that were played outside the cluster.
 
     The games count toward the standings and the ratings. Submissions are deduplicated by `game_id`. The match must
@@ -152,14 +154,14 @@ async def result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
 
 
 @router.get("/tournament/list", dependencies=[READ])
-def listing(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
+def list_tournaments(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
     validate_status_filter(query.status, PlanStatus)
     plans, after = page_of_plans(state, query, tests=False)
-    return TournamentList([_tournament_summary(state, plan) for plan in plans], after)
+    return TournamentList([_summarize_tournament(state, plan) for plan in plans], after)
 
 
-def _tournament_summary(state: State, plan: Plan) -> TournamentLine:
+def _summarize_tournament(state: State, plan: Plan) -> TournamentLine:
     spec, players = plan.spec, len(plan.spec.players)
     winner_name = PlayerNameResolver(state, spec.config).short_names(spec.players)[plan.winner] if plan.winner else ""
     return TournamentLine(
@@ -177,7 +179,7 @@ def _tournament_summary(state: State, plan: Plan) -> TournamentLine:
 
 
 @router.post("/tournament/cancel", dependencies=[SUBMIT])
-async def cancel(call: CurrentCall, body: Body[TournamentCancel]) -> Outcome:
+async def cancel_tournament(call: CurrentCall, body: Body[TournamentCancel]) -> Outcome:
     """Cancel a tournament.
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.

@@ -50,12 +50,12 @@ router = APIRouter(tags=["voters"], route_class=ApiRoute)
 CATCH_UP_TIMEOUT_S = 20.0
 
 
-class WhomToAsk(Struct, frozen=True, forbid_unknown_fields=True):
+class VoterListQuery(Struct, frozen=True, forbid_unknown_fields=True):
     local: Annotated[bool, Meta(description="Report only this node's view, without asking the other voters.")] = False
 
 
 @router.get("/raft/voters", dependencies=[READ])
-async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
+async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterList:
     """List the voters.
 
     Every node returns the leader's view. If there is no leader, the list is assembled from the reports of the reachable
@@ -64,7 +64,7 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
     services, replica = call.services, call.services.replica
     status = replica.status()
     if status.role == "leader" or query.local:
-        return await local_voter_list(call)
+        return await build_local_voter_list(call)
     leader = services.leader_address()
     if leader is not None and (
         leader_view := await query_voter(call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
@@ -79,17 +79,18 @@ async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
     ):
         return leader_view
     voter_list = _build_voter_list(
-        call, {voter: _leaderless_voter_state(voter, voter_statuses, status.commit) for voter in status.voters}
+        call,
+        {voter: _infer_voter_state_without_leader(voter, voter_statuses, status.commit) for voter in status.voters},
     )
     return structs.replace(
         voter_list,
         leader_id=None,
-        note=f"no leader: {explain_no_leader(status.voters, reachable_voters(voter_statuses))}",
+        note=f"no leader: {explain_no_leader(status.voters, find_reachable_voters(voter_statuses))}",
     )
 
 
 @router.post("/admin/voters/add", dependencies=[ADMIN], responses=refuses("change_refused", "unreachable"))
-async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
+async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     """Promote a follower to a voter.
 
     The follower creates a Raft log and catches up over its Raft port. It counts toward the quorum once it has caught
@@ -106,12 +107,12 @@ async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     learner = await prepare_learner(call, body.node_id, peer.address)
     voter = VoterInfo(body.node_id, learner.raft, learner.url, learner.log_id)
     return _build_voter_change_response(
-        await replica.add_voter(voter, request=_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)
+        await replica.add_voter(voter, request=_get_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)
     )
 
 
 @router.post("/admin/voters/remove", dependencies=[ADMIN], responses=refuses("change_refused"))
-async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
+async def remove_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     """Demote a voter to a follower.
 
     If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
@@ -119,11 +120,11 @@ async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     """
     replica = _require_leader(call)
     await record_audit_event(call, "voters.remove", body.node_id)
-    return _build_voter_change_response(await replica.remove_voter(body.node_id, request=_request_id(call, body)))
+    return _build_voter_change_response(await replica.remove_voter(body.node_id, request=_get_request_id(call, body)))
 
 
 @router.post("/raft/learn", dependencies=[NODE], responses=refuses("change_refused"))
-async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
+async def start_raft_learner(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     """Create a Raft log on this node so that it can become a voter.
 
     The leader sends this request to the node that it is adding. The request does not itself change the cluster's
@@ -140,7 +141,7 @@ async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     return await services.learn()
 
 
-def _request_id(call: RequestContext, body: VoterChange) -> str:
+def _get_request_id(call: RequestContext, body: VoterChange) -> str:
     return body.request_id or call.header(REQUEST_ID)
 
 
@@ -198,12 +199,12 @@ async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]
     )
 
 
-def reachable_voters(statuses: Mapping[str, ReplicaStatus]) -> set[str]:
+def find_reachable_voters(statuses: Mapping[str, ReplicaStatus]) -> set[str]:
     """Return the voters that responded, plus the voters that they are in contact with."""
     return {*statuses, *(voter for status in statuses.values() for voter in status.voters_heard)}
 
 
-def _leaderless_voter_state(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
+def _infer_voter_state_without_leader(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
     status = statuses.get(voter)
     if status is None:
         contacts = [name for name, other in statuses.items() if voter in other.voters_heard]
@@ -219,7 +220,7 @@ def _leaderless_voter_state(voter: str, statuses: Mapping[str, ReplicaStatus], c
     return VoterState(voter, "answers", status.commit, status.applied, 0, detail)
 
 
-async def local_voter_list(call: RequestContext) -> VoterList:
+async def build_local_voter_list(call: RequestContext) -> VoterList:
     """Return this node's view of the voters. Only the leader has complete data."""
     voter_states = await call.services.replica.voter_states()
     return _build_voter_list(call, {voter_state.node: voter_state for voter_state in voter_states})

@@ -59,7 +59,7 @@ router = APIRouter(tags=["work"], route_class=ApiRoute)
 
 
 @router.post("/work/add", dependencies=[SUBMIT])
-async def add(
+async def add_work_items(
     call: CurrentCall, body: Body[Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_items)]]
 ) -> Added | AddedItems:
     """Queue one or more work items.
@@ -101,11 +101,11 @@ async def add(
         (first,) = results
         if isinstance(first, Rejected):
             raise rejection_to_problem(first)
-        return added_item_response(commands[0], first.value, notes.on(commands[0]))
+        return build_added_item_response(commands[0], first.value, notes.get_item_warnings(commands[0]))
     item_results = [
-        rejected_item_response(command, result)
+        build_rejected_item_response(command, result)
         if isinstance(result, Rejected)
-        else added_item_response(command, result.value, notes.on(command))
+        else build_added_item_response(command, result.value, notes.get_item_warnings(command))
         for command, result in zip(commands, results, strict=True)
     ]
     rejected_count = sum(1 for item_result in item_results if item_result.code)
@@ -128,19 +128,19 @@ async def start_selfplay(
     This route supports clients of the legacy orchestrator. It is equivalent to `POST /work/add`, except that the job
     parameters are top-level fields of the body.
     """
-    return await add(call, body)
+    return await add_work_items(call, body)
 
 
 def _generate_id_suffix(call: RequestContext, request: str, number: int) -> str:
     return f"{request}.{number}" if request else call.services.new_id()
 
 
-def added_item_response(command: AddWork, value: dict[str, object], note: str) -> Added:
+def build_added_item_response(command: AddWork, value: dict[str, object], note: str) -> Added:
     repeat = bool(value.get("repeat"))
     return Added("added", command.work, command.work_type, command.priority, command.config, repeat, note=note)
 
 
-def rejected_item_response(command: AddWork, result: Rejected) -> Added:
+def build_rejected_item_response(command: AddWork, result: Rejected) -> Added:
     return Added(
         "rejected",
         command.work,
@@ -153,7 +153,7 @@ def rejected_item_response(command: AddWork, result: Rejected) -> Added:
 
 
 @router.post("/work/claim", dependencies=[NODE], responses=refuses(Code.INELIGIBLE, Code.PAUSED))
-async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
+async def claim_work_items(call: CurrentCall, body: Body[Claim]) -> Claimed:
     """Claim the highest-priority pending work items.
 
     This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
@@ -173,7 +173,7 @@ async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
 
 
 @router.post("/work/cancel", dependencies=[SUBMIT])
-async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome:
+async def cancel_work_item(call: CurrentCall, body: Body[Cancel]) -> Outcome:
     """Cancel a work item.
 
     If the item has a running job, that job is asked to stop, and any results that it reports later are ignored.
@@ -182,7 +182,7 @@ async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome:
 
 
 @router.post("/work/retry", dependencies=[SUBMIT])
-async def retry(call: CurrentCall, body: Body[Retry]) -> Outcome:
+async def retry_work_item(call: CurrentCall, body: Body[Retry]) -> Outcome:
     """Requeue a work item and reset its attempt count.
 
     The item must be failed, cancelled or expired.
@@ -191,14 +191,14 @@ async def retry(call: CurrentCall, body: Body[Retry]) -> Outcome:
 
 
 @router.get("/work/pending", dependencies=[READ])
-def pending(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
+def list_pending_work_items(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
     """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
     items = queries.pending_work_items(state, query.work_type, query.limit)
     return PendingItems([with_spec_defaults(item) for item in items], total)
 
 
-def items_with_active_jobs(state: State) -> Iterator[Work]:
+def find_items_with_active_jobs(state: State) -> Iterator[Work]:
     """Return the work items that have an active job."""
     names = dict.fromkeys(state.jobs[job].work for job_ids in state.index.live_jobs.values() for job in job_ids)
     items = (state.work[name] for name in names)
@@ -206,7 +206,7 @@ def items_with_active_jobs(state: State) -> Iterator[Work]:
 
 
 @router.get("/work/status", dependencies=[READ])
-async def queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
+async def get_queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
     """Get a summary of the work queue.
 
     The counts come from incrementally updated counters. The response also lists up to 10 pending and 100 active work
@@ -214,38 +214,38 @@ async def queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
     """
     replica = call.services.replica.status()
 
-    def ask(state: State) -> QueueStatus:
+    def build_queue_status(state: State) -> QueueStatus:
         view = queries.cluster_overview(state)
         return QueueStatus(
             total_items=sum(view.work_by_status.values()),
             by_status=view.work_by_status,
             by_type=view.work_by_type,
             pending=queries.pending_work_items(state, limit=10),
-            running=list(islice(items_with_active_jobs(state), 100)),
+            running=list(islice(find_items_with_active_jobs(state), 100)),
             paused=view.cluster.paused,
             is_leader=replica.role == "leader",
             leader_id=replica.leader_id,
         )
 
-    return await read_state(call, ask, query)
+    return await read_state(call, build_queue_status, query)
 
 
 @router.get("/work", dependencies=[READ])
-def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
+def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     """List work items, newest first."""
     requested_statuses = split_commas(query.status)
     for status in requested_statuses:
         validate_status_filter(status, WorkStatus)
     statuses = frozenset(requested_statuses) or frozenset(WorkStatus)
 
-    def keep(item: Work) -> bool:
+    def matches_query(item: Work) -> bool:
         spec = item.spec
         return item.status in statuses and query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
 
     items = state.work
     if statuses <= LIVE_WORK and not query.after:
-        items = {item.work: item for item in sorted(items_with_active_jobs(state), key=lambda item: item.seq)}
-    page, cursor = paginate(items, query, keep)
+        items = {item.work: item for item in sorted(find_items_with_active_jobs(state), key=lambda item: item.seq)}
+    page, cursor = paginate(items, query, matches_query)
     return WorkItems([with_spec_defaults(item) for item in page], cursor)
 
 
@@ -254,7 +254,7 @@ MAX_LISTED_JOBS = 20
 
 
 @router.get("/work/{work_id:any}", dependencies=[READ])
-def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
+def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     """Get a work item and an explanation of its status."""
     item = state.work.get(work_id)
     if item is None:

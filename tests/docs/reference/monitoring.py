@@ -8,7 +8,7 @@ from importlib.resources import files
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from ringrift_cluster.api.routes.metrics import process_metric
+from ringrift_cluster.api.routes.metrics import build_process_metric
 from ringrift_cluster.monitoring.alert_kinds import ALERT_KINDS
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.event_kinds import KINDS
@@ -23,7 +23,7 @@ def metrics_page() -> Iterator[str]:
         "does not have. See [Monitoring](../operations/monitoring.md) for the scrape configuration."
     )
     families = [*text_string_to_metric_families(responses()["/metrics"])]
-    families += [process_metric(name, 0) for name in PROCESS_METRICS]
+    families += [build_process_metric(name, 0) for name in PROCESS_METRICS]
     rows = {}
     for family in families:
         name = f"{family.name}_total" if family.type == "counter" else family.name

@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import cluster_metrics
+from ringrift_cluster.api.routes.metrics import collect_cluster_metrics
 from statemachine import queries
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
@@ -55,7 +55,7 @@ def test_no_leader_alert_fires_when_no_voter_is_reachable() -> None:
 
 
 def test_cluster_alerts_use_only_nodes_that_have_caught_up(replica: MemoryReplica) -> None:  # noqa: F811
-    told = {family.name for family in cluster_metrics(queries.cluster_overview(replica.machine.state), ())}
+    told = {family.name for family in collect_cluster_metrics(queries.cluster_overview(replica.machine.state), ())}
     named = re.compile(r"(ringrift_\w+)(?:\{[^}]*\})?( and on \(job, instance\) ringrift:current)?")
     found = [(name, guard) for expr in re.findall(r"expr: (.*)", RULES) for name, guard in named.findall(expr)]
     assert len([name for name, _ in found if name in told]) >= 7

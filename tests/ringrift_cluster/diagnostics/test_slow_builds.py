@@ -11,7 +11,7 @@ def test_the_version_is_named_wherever_the_job_is_shown() -> None:
     state = building().state
     texts = [
         SchedulingExplainer(state).explain_item(state.work["w1"]).sentence,
-        jobs.show(state, "w1.1", View()).job.reason,
-        *(jobs.listing(state, JobFilter(ended=ended)).active_jobs[0].reason for ended in (False, True)),
+        jobs.get_job(state, "w1.1", View()).job.reason,
+        *(jobs.list_jobs(state, JobFilter(ended=ended)).active_jobs[0].reason for ended in (False, True)),
     ]
     assert all(VERSION.title in text for text in texts)

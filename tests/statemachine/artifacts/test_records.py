@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.api.routes.games import listing
+from ringrift_cluster.api.routes.games import list_game_files
 from ringrift_cluster.controllers.garbage_collection import expired_artifacts
 from ringrift_cluster.protocol.games import GamesFilter
 from statemachine.commands.artifacts import RegisterArtifact
@@ -52,7 +52,7 @@ def test_the_listing_shows_each_game_once() -> None:
     cluster = with_games()
 
     def names(**query: str) -> list[str]:
-        return [file.name for file in listing(cluster.state, GamesFilter(config=CONFIG, **query)).files]  # type: ignore[arg-type]
+        return [file.name for file in list_game_files(cluster.state, GamesFilter(config=CONFIG, **query)).files]  # type: ignore[arg-type]
 
     assert names() == ["match.npz", "sgf.npz", "rows.npz"]
     assert names(after=SGF.digest) == names(kind="games") == ["rows.npz"]

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from ringrift_cluster.api.routes.tournaments import match_view
+from ringrift_cluster.api.routes.tournaments import build_match_view
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.protocol.tournaments import MatchView
 from statemachine.evaluation.progress import read
@@ -22,14 +22,14 @@ def drawn(matches: list[MatchView], part: str = "") -> str:
 
 def test_a_bracket_is_a_tree_whose_winners_stand_behind_their_matches() -> None:
     reading, _ = play_out(plan(Format.SINGLE_ELIMINATION, 3), by_strength)
-    assert drawn([match_view(one) for one in reading.meetings]) == (
+    assert drawn([build_match_view(one) for one in reading.meetings]) == (
         "p000 ─────────────┐\n                  ├ p000 2-0\np001 ─┐           │\n      ├ p001 2-0 ─┘\np002 ─┘"
     )
 
 
 def test_what_is_not_played_yet_is_shown_as_open() -> None:
     reading = read(plan(Format.SINGLE_ELIMINATION, 4, Forfeit("1.1", "p003", "gone")), {})
-    text = drawn([match_view(one) for one in reading.meetings])
+    text = drawn([build_match_view(one) for one in reading.meetings])
     assert re.search(r"├ p000 \D+ ─┐", text), "a forfeit has no score"
     assert re.search(r"├ \D+ 0-0", text)
     assert "├ ?" in text
@@ -39,7 +39,7 @@ def test_what_is_not_played_yet_is_shown_as_open() -> None:
 def test_every_match_of_a_double_elimination_is_drawn(players: int) -> None:
     for seed in range(4):
         reading, _ = play_out(plan(Format.DOUBLE_ELIMINATION, players), by_chance(Random(seed)))
-        matches = [match_view(one) for one in reading.meetings]
+        matches = [build_match_view(one) for one in reading.meetings]
         text = "\n".join(drawn(matches, part) for part in ("upper", "lower", "final"))
         assert text.count("├") == sum(bool(one.a and one.b) for one in matches)
     assert drawn(matches, "middle") == ""

@@ -7,7 +7,7 @@ from statistics import fmean
 
 import pytest
 
-from ringrift_cluster.api.routes.searches import DEFAULT_CONFIRMATIONS, search_view
+from ringrift_cluster.api.routes.searches import DEFAULT_CONFIRMATIONS, build_search_view
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.protocol.searches import SearchState
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -48,7 +48,7 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
                 continue
             wins = sum(rng.random() < true_score(work.spec.params["Skill Level"]) for _ in range(GAMES))
             cluster.do(bound(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins}))
-    return search_view(cluster.state.searches["s"], detailed=False)
+    return build_search_view(cluster.state.searches["s"], detailed=False)
 
 
 def test_the_estimate_is_lower_than_the_luckiest_evaluation() -> None:
