@@ -34,39 +34,44 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
     failure_counts: dict[str, int] = {}
     suspended: dict[str, StartFailures] = {}
     work_types = (spec.work_type, ANY_WORK_TYPE)
-    names = {name for work_type in work_types for name in state.index.start_failures.get(work_type, ())}
-    for name in names & schedulable.keys():
+    failing_nodes: set[str] = set()
+    for work_type in work_types:
+        failing_nodes.update(state.index.start_failures.get(work_type, ()))
+    for name in failing_nodes & schedulable.keys():
         for failures in start_failures.relevant_failures(state.peers[name], state.now_ms):
             if failures.work_type not in work_types:
                 continue
             failure_counts[name] = max(failure_counts.get(name, 0), failures.count)
             if state.now_ms < start_failures.suspended_until_ms(failures):
                 suspended[name] = failures
-    if suspended and not _other_nodes_suffice(state, spec, schedulable, suspended):
+    if suspended and not _are_other_nodes_sufficient(state, spec, schedulable, suspended):
         suspended = {}
     return AvoidedNodes(failure_counts, suspended)
 
 
-def _other_nodes_suffice(
+def _are_other_nodes_sufficient(
     state: State, spec: AddWork, schedulable: Mapping[str, Peer], suspended: Collection[str]
 ) -> bool:
     """Return whether the other nodes could run an item if idle, and are at least half of the nodes that could."""
     needs = state.resource_needs(spec)
-    lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+    missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
 
-    def suitable_pools(peer: Peer) -> list[Pool]:
+    def list_suitable_pools(peer: Peer) -> list[Pool]:
         pools = node_pools(peer, needs) if needs.nodes > 1 else [(Pool("", ""), peer)]
         return [
             pool
             for pool, pool_peer in pools
-            if placement_obstacle(pool_peer, spec.work_type, needs, (), state.limits, lacked) is None
+            if placement_obstacle(pool_peer, spec.work_type, needs, (), state.limits, missing_programs) is None
         ]
 
-    suspended_count = sum(bool(suitable_pools(schedulable[name])) for name in suspended)
+    suspended_count = sum(bool(list_suitable_pools(schedulable[name])) for name in suspended)
     other_count = 0
     pool_sizes: Counter[Pool] = Counter()
     for name, peer in schedulable.items():
-        if name in suspended or not (pools := suitable_pools(peer)):
+        if name in suspended:
+            continue
+        pools = list_suitable_pools(peer)
+        if not pools:
             continue
         other_count += 1
         pool_sizes.update(pools)

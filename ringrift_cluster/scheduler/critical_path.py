@@ -43,60 +43,73 @@ def result_blocked_by(state: State, item: Work) -> BlockedResult:
     config = state.config(spec.config)
     if config is None:
         return BlockedResult.NOTHING
-    if spec.gauntlet.rpartition(ROUND)[0] in state.populations:
+    population, _, _ = spec.gauntlet.rpartition(ROUND)
+    if population in state.populations:
         return BlockedResult.VERDICT
     if spec.work_type == "evaluation" and spec.gauntlet not in state.plans:
-        models = (state.models.get(source.digest) for source in spec.inputs)
-        test = state.gauntlets.get(spec.gauntlet)
-        is_urgent = test is None or (
-            test.spec.cap_games <= config.gate.cap_games and not _has_guaranteed_jobs(state, test, item)
-        )
-        has_candidate = any(model is not None and model.status is ModelStatus.CANDIDATE for model in models)
-        return (
-            BlockedResult.VERDICT
-            if is_urgent and (has_candidate or item.work.startswith(CALIBRATION_PREFIX))
-            else BlockedResult.RATING
-        )
+        if _blocks_gating_decision(state, item, config.gate.cap_games):
+            return BlockedResult.VERDICT
+        return BlockedResult.RATING
     if item.work.startswith(f"training-{spec.config}-"):
         # This also matches preprocessing items, whose names start with the name of their training item.
         return BlockedResult.MODEL
-    totals = totals_with_shared_games(state, spec.config)
-    if spec.work_type == "selfplay" and totals is not None:
-        needs_games = totals.untrained_game_count < config.training.games_between
-        return BlockedResult.TRAINING if needs_games else BlockedResult.NOTHING
-    return BlockedResult.TRAINING if spec.work_type in ("selfplay", "initial") else BlockedResult.NOTHING
+    if spec.work_type == "initial":
+        return BlockedResult.TRAINING
+    if spec.work_type == "selfplay":
+        totals = totals_with_shared_games(state, spec.config)
+        if totals is None or totals.untrained_game_count < config.training.games_between:
+            return BlockedResult.TRAINING
+    return BlockedResult.NOTHING
 
 
-def _has_guaranteed_jobs(state: State, test: Gauntlet, item: Work) -> bool:
+def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int) -> bool:
+    """Return whether an evaluation item is urgently needed for the decision about a candidate model."""
+    gauntlet = state.gauntlets.get(item.spec.gauntlet)
+    if gauntlet is not None:
+        was_resumed = gauntlet.spec.cap_games > configured_cap_games
+        if was_resumed or _has_guaranteed_jobs(state, gauntlet, item):
+            return False
+    for source in item.spec.inputs:
+        model = state.models.get(source.digest)
+        if model is not None and model.status is ModelStatus.CANDIDATE:
+            return True
+    return item.work.startswith(CALIBRATION_PREFIX)
+
+
+def _has_guaranteed_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:
     """Return whether, without `item`, a gating match runs `MIN_GATING_JOBS` jobs with at least `floor_games` games.
 
     A long match can use the whole cluster, so its further jobs must compete for their fair share.
     """
-    jobs = games = 0
-    for name in state.index.gauntlet_work.get(test.spec.gauntlet, ()):
-        other = state.work[name]
-        if other.status not in LIVE_WORK or name == item.work:
+    job_count = game_count = 0
+    for name in state.index.gauntlet_work.get(gauntlet.spec.gauntlet, ()):
+        other_item = state.work[name]
+        if other_item.status not in LIVE_WORK or name == item.work:
             continue
-        node = state.peers.get(state.jobs[other.job].peer)
-        if node is None or node.status is PeerStatus.ALIVE:
-            job_games = other.spec.params.get("games", "")
-            jobs, games = jobs + 1, games + (int(job_games) if job_games.isdecimal() else 0)
-            if jobs >= MIN_GATING_JOBS and games >= test.spec.floor_games:
-                return True
+        node = state.peers.get(state.jobs[other_item.job].peer)
+        if node is not None and node.status is not PeerStatus.ALIVE:
+            continue
+        job_count += 1
+        games_param = other_item.spec.params.get("games", "")
+        if games_param.isdecimal():
+            game_count += int(games_param)
+        if job_count >= MIN_GATING_JOBS and game_count >= gauntlet.spec.floor_games:
+            return True
     return False
 
 
 def gating_work_expected(state: State) -> bool:
     """Return whether the next evaluation of a new candidate model is about to be queued."""
-    since = state.now_ms - NEXT_STEP_MS
-    return any(
-        digest not in state.index.readers and _last_step_ms(state, key, digest) > since
-        for key, candidates in state.index.candidates.items()
-        for _, digest in candidates
-    )
+    cutoff_ms = state.now_ms - NEXT_STEP_MS
+    for key, candidates in state.index.candidates.items():
+        for _, digest in candidates:
+            is_read_by_work = digest in state.index.readers
+            if not is_read_by_work and _get_last_gating_step_ms(state, key, digest) > cutoff_ms:
+                return True
+    return False
 
 
-def _last_step_ms(state: State, key: str, digest: str) -> int:
+def _get_last_gating_step_ms(state: State, key: str, digest: str) -> int:
     """Return the latest time at which a candidate was created, finished a baseline check or began a gating match."""
     end_times = (item.finished_at_ms for item in validation_items(state, key, digest)[0])
     start_times = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from functools import lru_cache
-from itertools import islice
 
 from msgspec import Struct
 
@@ -13,7 +12,7 @@ from statemachine.accounting.speeds import HOUR_MS
 from statemachine.evaluation.elo import rankings
 from statemachine.models.registry import promoting_gauntlet
 from statemachine.schema.matches import PairStanding
-from statemachine.schema.models import ModelStatus
+from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
@@ -43,29 +42,46 @@ def elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
 
 def learning_progress(state: State, config: str) -> LearningProgress:
     """Return the Elo that a config's recent models gained per GPU-hour, counting the time of all of its jobs."""
-    evaluated_statuses = (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED)
-    newest_first = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
     # Fetch one extra model, whose game count marks the start of the measured period.
-    latest = list(islice((row for row in newest_first if row.status in evaluated_statuses), MAX_MODELS + 1))
-    models = latest[:-1]
+    latest_models = _list_latest_evaluated_models(state, config, MAX_MODELS + 1)
+    measured_models = latest_models[:-1]
     usage_records = state.index.usage.get(config, {}).values()
-    games = sum(row.games for row in usage_records if row.work_type == "selfplay")
+    recorded_games = sum(record.games for record in usage_records if record.work_type == "selfplay")
     totals = state.totals.get(config)
-    if len(models) < MIN_MODELS or not games or totals is None:
+    if len(measured_models) < MIN_MODELS or not recorded_games or totals is None:
         return LearningProgress()
-    played = totals.games - latest[-1].games_seen
-    hours = played * sum(row.total_ms for row in usage_records) / games / HOUR_MS
+
+    games_in_period = totals.games - latest_models[-1].games_seen
+    recorded_ms = sum(record.total_ms for record in usage_records)
+    hours = games_in_period * recorded_ms / recorded_games / HOUR_MS
     if hours <= 0:
         return LearningProgress()
-    gains, variance = [], 0.0
-    for row in models:
-        test = promoting_gauntlet(state, row)
-        gain, error = elo_gain(test.tally) if test and test.tally else (0.0, 0.0)
+
+    gains = []
+    variance = 0.0
+    for model in measured_models:
+        gain = error = 0.0
+        gauntlet = promoting_gauntlet(state, model)
+        if gauntlet and gauntlet.tally:
+            gain, error = elo_gain(gauntlet.tally)
         gains.append(gain)
         variance += error**2
-    mean = sum(gains) / len(gains)
-    variance += sum((gain - mean) ** 2 for gain in gains)
-    return LearningProgress(sum(gains), hours, sum(gains) / hours, math.sqrt(variance) / hours)
+    total_gain = sum(gains)
+    mean_gain = total_gain / len(gains)
+    variance += sum((gain - mean_gain) ** 2 for gain in gains)
+    return LearningProgress(total_gain, hours, total_gain / hours, math.sqrt(variance) / hours)
+
+
+def _list_latest_evaluated_models(state: State, config: str, limit: int) -> list[Model]:
+    """Return up to `limit` models of a config that were promoted or rejected, newest first."""
+    models = []
+    for _, digest in reversed(state.index.models.get(config, ())):
+        model = state.models[digest]
+        if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED):
+            models.append(model)
+            if len(models) == limit:
+                break
+    return models
 
 
 def curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
@@ -75,12 +91,16 @@ def curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> dict[str
     uncertain.
     """
     rates = [estimate.elo_per_gpu_hour for estimate in estimates.values() if estimate.gpu_hours]
-    mean = max(sum(rates) / len(rates), 0.0) if rates else 0.0
-    return {key: _priority_term(estimate, mean) for key, estimate in estimates.items()}
+    mean_rate = 0.0
+    if rates:
+        mean_rate = max(sum(rates) / len(rates), 0.0)
+    return {key: _compute_priority_term(estimate, mean_rate) for key, estimate in estimates.items()}
 
 
-def _priority_term(estimate: LearningProgress, mean: float) -> float:
-    if not mean or not estimate.gpu_hours:
+def _compute_priority_term(estimate: LearningProgress, mean_rate: float) -> float:
+    if not mean_rate or not estimate.gpu_hours:
         return 0.0
-    confidence = 1 / (1 + (estimate.error / mean) ** 2)
-    return min(max(2 * confidence * (estimate.elo_per_gpu_hour / mean - 1), -2.0), 3.0)
+    confidence = 1 / (1 + (estimate.error / mean_rate) ** 2)
+    relative_deviation = estimate.elo_per_gpu_hour / mean_rate - 1
+    term = 2 * confidence * relative_deviation
+    return min(max(term, -2.0), 3.0)

@@ -54,33 +54,38 @@ class ConfigPriority(Struct, frozen=True):
     share: float = 1.0
 
     @property
-    def sum(self) -> float:
+    def total(self) -> float:
         return max(self.weight + self.elo + self.curriculum + self.boost + self.starvation, 0.0)
 
 
-def config_priorities(state: State, known: Mapping[str, LearningProgress] | None = None) -> dict[str, ConfigPriority]:
+def config_priorities(
+    state: State, progress_by_config: Mapping[str, LearningProgress] | None = None
+) -> dict[str, ConfigPriority]:
     """Return the priority of each enabled config."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
-    known = known or {key: learning_progress(state, key) for key in configs}
-    terms = curriculum_priorities(known)
-    result: dict[str, ConfigPriority] = {}
+    if not progress_by_config:
+        progress_by_config = {key: learning_progress(state, key) for key in configs}
+    curriculum_terms = curriculum_priorities(progress_by_config)
+    priorities: dict[str, ConfigPriority] = {}
     for key, config in configs.items():
         # A branch uses its parent config's priority, so that both train under the same conditions.
-        game = state.index.root_config(key)
-        priority_source = game if game in configs else key
-        family = [member for member in (game, *state.index.branches.get(game, ())) if member in configs]
-        result[key] = ConfigPriority(
+        root_key = state.index.root_config(key)
+        priority_source = root_key if root_key in configs else key
+        family = (root_key, *state.index.branches.get(root_key, ()))
+        family_weight = sum(max(configs[member].weight, 1) for member in family if member in configs)
+        elo_points = progress_by_config[priority_source].elo / ELO_PER_POINT
+        priorities[key] = ConfigPriority(
             weight=configs[priority_source].weight,
-            elo=min(max(known[priority_source].elo / ELO_PER_POINT, 0.0), 3.0),
-            curriculum=terms[priority_source],
+            elo=min(max(elo_points, 0.0), 3.0),
+            curriculum=curriculum_terms[priority_source],
             boost=configs[priority_source].boost,
-            starvation=_starvation_bonus(state, priority_source),
-            share=max(config.weight, 1) / sum(max(configs[member].weight, 1) for member in family),
+            starvation=_compute_starvation_bonus(state, priority_source),
+            share=max(config.weight, 1) / family_weight,
         )
-    return result
+    return priorities
 
 
-def _starvation_bonus(state: State, key: str) -> float:
+def _compute_starvation_bonus(state: State, key: str) -> float:
     """Return the starvation term, which grows while a config that has run self-play before has no self-play jobs."""
     end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
     if not end_times or state.index.live("selfplay", key):
@@ -88,40 +93,43 @@ def _starvation_bonus(state: State, key: str) -> float:
     return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 
 
-def config_shares(priority: Mapping[str, ConfigPriority]) -> dict[str, float]:
+def config_shares(priorities: Mapping[str, ConfigPriority]) -> dict[str, float]:
     """Return the relative share of each config, with a minimum so that no config starves."""
-    minimum = MIN_PRIORITY_FRACTION * sum(terms.sum for terms in priority.values()) / max(len(priority), 1) or 1.0
-    return {key: max(terms.sum, minimum) * terms.share for key, terms in priority.items()}
+    total_priority = sum(priority.total for priority in priorities.values())
+    minimum = MIN_PRIORITY_FRACTION * total_priority / max(len(priorities), 1)
+    if not minimum:
+        minimum = 1.0
+    return {key: max(priority.total, minimum) * priority.share for key, priority in priorities.items()}
 
 
 class ShareTracker:
     """Tracks how much of a resource each consumer has used, relative to its fair share."""
 
-    def __init__(self, part: Callable[[str], float]) -> None:
-        self._part = part
-        self._total = 0.0
+    def __init__(self, get_weight: Callable[[str], float]) -> None:
+        self._get_weight = get_weight
+        self._total_usage = 0.0
         #: The sum of the weights of all registered consumers.
-        self.parts = 0.0
+        self.total_weight = 0.0
         self.used: dict[str, float] = {}
 
     def use(self, name: str, cost: float) -> None:
         """Add to a consumer's usage and register the consumer. A waiting consumer is registered with cost 0."""
         if name not in self.used:
             self.used[name] = 0.0
-            self.parts += self._part(name)
+            self.total_weight += self._get_weight(name)
         self.used[name] += cost
-        self._total += cost
+        self._total_usage += cost
 
     def wanted(self, name: str) -> float:
         """Return a consumer's share as a fraction of the shares of all registered consumers."""
         self.use(name, 0.0)
-        return self._part(name) / self.parts
+        return self._get_weight(name) / self.total_weight
 
     def fair_usage(self, name: str) -> float:
         """Return the part of the total usage that a consumer is entitled to."""
-        return self._total * self.wanted(name)
+        return self._total_usage * self.wanted(name)
 
-    def had(self, name: str) -> float:
+    def get_usage_to_share_ratio(self, name: str) -> float:
         """Return the ratio of a consumer's usage to its fair usage."""
         return self.used.get(name, 0.0) / max(self.fair_usage(name), 1.0)
 
@@ -130,20 +138,21 @@ class ShareTracker:
         return self.used.get(name, 0.0) - self.fair_usage(name) > MIN_JOB_CHARGE_MS
 
     @property
-    def level(self) -> float:
+    def fair_usage_per_weight(self) -> float:
         """The total usage divided by the total weight, which is the fair usage of a consumer with weight 1."""
-        return self._total / self.parts
+        return self._total_usage / self.total_weight
 
-    def weighted_usage(self, name: str) -> float:
+    def get_usage_per_weight(self, name: str) -> float:
         """Return a consumer's usage divided by its weight.
 
-        This sorts consumers in the same order as `had`, but does not change when other consumers' usage does.
+        This sorts consumers in the same order as `get_usage_to_share_ratio`, but does not change when other consumers'
+        usage does.
         """
-        return self.used.get(name, 0.0) / self._part(name)
+        return self.used.get(name, 0.0) / self._get_weight(name)
 
-    def recovery_level(self, name: str) -> float:
-        """Return the `level` at which a consumer no longer exceeds its share."""
-        return (self.used[name] - MIN_JOB_CHARGE_MS) / self._part(name)
+    def get_threshold_to_be_within_share(self, name: str) -> float:
+        """Return the `fair_usage_per_weight` at which a consumer no longer exceeds its share."""
+        return (self.used[name] - MIN_JOB_CHARGE_MS) / self._get_weight(name)
 
 
 class RunningJobUsage:
@@ -151,93 +160,102 @@ class RunningJobUsage:
 
     def __init__(self, jobs: Iterable[Job] = ()) -> None:
         #: The grant time of each job, grouped by work type, config, number of GPUs and number of jobs per GPU.
-        self._since: dict[tuple[str, str, int, int], dict[str, int]] = {}
+        self._grant_times: dict[tuple[str, str, int, int], dict[str, int]] = {}
         for job in jobs:
-            self.add(job)
+            self.add_job(job)
 
-    def add(self, job: Job) -> None:
-        self._since.setdefault(_kind(job), {})[job.job] = job.granted_at_ms
+    def add_job(self, job: Job) -> None:
+        group = self._grant_times.setdefault(_build_usage_group_key(job), {})
+        group[job.job] = job.granted_at_ms
 
-    def remove(self, job: Job) -> None:
-        kind = _kind(job)
-        del self._since[kind][job.job]
-        if not self._since[kind]:
-            del self._since[kind]
+    def remove_job(self, job: Job) -> None:
+        group_key = _build_usage_group_key(job)
+        del self._grant_times[group_key][job.job]
+        if not self._grant_times[group_key]:
+            del self._grant_times[group_key]
 
-    def costs(self, now_ms: int) -> Iterator[tuple[bool, str, str, float]]:
+    def iter_machine_time_by_group(self, now_ms: int) -> Iterator[tuple[bool, str, str, float]]:
         """Yield (uses GPUs, work type, config, machine time) for each group of running jobs."""
-        latest = now_ms - MIN_JOB_CHARGE_MS
-        for (work_type, config, gpus, sharers), since in self._since.items():
-            spent_ms = len(since) * now_ms - sum([at if at < latest else latest for at in since.values()])
+        latest_ms = now_ms - MIN_JOB_CHARGE_MS
+        for (work_type, config, gpus, sharers), grant_times in self._grant_times.items():
+            # This runs for every job in every pass, and a conditional expression is faster than `min`.
+            charged_from = [granted_ms if granted_ms < latest_ms else latest_ms for granted_ms in grant_times.values()]
+            spent_ms = len(grant_times) * now_ms - sum(charged_from)
             yield gpus > 0, work_type, config, spent_ms * max(gpus, 1) / sharers
 
 
-def _kind(job: Job) -> tuple[str, str, int, int]:
+def _build_usage_group_key(job: Job) -> tuple[str, str, int, int]:
     return job.work_type, job.config, len(job.gpus), job.sharers or 1
 
 
 class UrgencyKey(NamedTuple):
     """A sort key for work items. Lower values are scheduled first."""
 
-    #: The critical path rank, which is compared before fair shares. It is capped at `Awaited.TRAINING`.
+    #: The critical path rank, which is compared before fair shares. It is capped at `BlockedResult.TRAINING`.
     first: BlockedResult
-    #: The negated priority of the work item.
-    priority: int
+    negated_priority: int
     waits: BlockedResult
 
 
 class FairShareBalance:
     """Compares the recent usage of work types and configs with their fair shares, separately for GPUs and CPUs."""
 
-    def __init__(self, state: State, running: RunningJobUsage, share: Mapping[str, float] | None = None) -> None:
-        share = config_shares(config_priorities(state)) if share is None else share
+    def __init__(self, state: State, running: RunningJobUsage, shares: Mapping[str, float] | None = None) -> None:
+        if shares is None:
+            shares = config_shares(config_priorities(state))
         self.state = state
         self._now_ms = state.now_ms
+        stage_priorities = [
+            max(config.gate.stage.priority, config.training.stage.priority) for config in state.configs().values()
+        ]
         #: A work item whose priority exceeds that of every gating and training stage is scheduled ahead of them.
-        self._max_stage_priority = max(
-            (max(c.gate.stage.priority, c.training.stage.priority) for c in state.configs().values()), default=1_000
-        )
-        self.types = {on_gpu: ShareTracker(state.schedule.share) for on_gpu in (True, False)}
-        self.configs: dict[tuple[bool, str], ShareTracker] = defaultdict(
-            lambda: ShareTracker(lambda config: share.get(config, DEFAULT_PRIORITY))
-        )
+        self._max_stage_priority = max(stage_priorities, default=1_000)
+        self.types = {True: ShareTracker(state.schedule.share), False: ShareTracker(state.schedule.share)}
+
+        def get_config_share(config: str) -> float:
+            return shares.get(config, DEFAULT_PRIORITY)
+
+        self.configs: dict[tuple[bool, str], ShareTracker] = defaultdict(lambda: ShareTracker(get_config_share))
         for record in state.usage.values():
-            self._add_usage(
-                record.on_gpu, record.work_type, record.config, usage.decayed_usage_ms(record, state.now_ms)
-            )
-        for on_gpu, work_type, config, cost_ms in running.costs(state.now_ms):
+            cost_ms: float = usage.decayed_usage_ms(record, state.now_ms)
+            self._add_usage(record.on_gpu, record.work_type, record.config, cost_ms)
+        for on_gpu, work_type, config, cost_ms in running.iter_machine_time_by_group(state.now_ms):
             self._add_usage(on_gpu, work_type, config, cost_ms)
         for work_type, config, group in state.index.groups():
-            for _, _, name in islice(group.queue, 1):
-                self._add_usage(state.resource_needs(state.work[name].spec).gpus > 0, work_type, config, 0.0)
+            for _, _, head_name in islice(group.queue, 1):
+                needs = state.resource_needs(state.work[head_name].spec)
+                self._add_usage(needs.gpus > 0, work_type, config, 0.0)
 
     def add(self, job: Job) -> None:
         """Charge the usage of a job that is running or about to start."""
-        cost = usage.job_machine_ms(job, max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS))
-        self._add_usage(bool(job.gpus), job.work_type, job.config, cost)
+        charged_until_ms = max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS)
+        cost_ms = usage.job_machine_ms(job, charged_until_ms)
+        self._add_usage(bool(job.gpus), job.work_type, job.config, cost_ms)
 
     def _add_usage(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
         self.types[on_gpu].use(work_type, cost_ms)
         self.configs[on_gpu, work_type].use(config, cost_ms)
 
-    def is_over(self, work_type: str, *, on_gpu: bool) -> bool:
+    def is_work_type_over_share(self, work_type: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over(work_type)
 
-    def is_queue_over(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
+    def is_queue_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share, and a config has exceeded its part of that share."""
-        types, configs = self.types[on_gpu], self.configs[on_gpu, work_type]
-        fair_usage = types.fair_usage(work_type) * configs.wanted(config)
-        return types.is_over(work_type) and configs.used[config] - fair_usage > MIN_JOB_CHARGE_MS
+        type_tracker = self.types[on_gpu]
+        config_tracker = self.configs[on_gpu, work_type]
+        fair_usage = type_tracker.fair_usage(work_type) * config_tracker.wanted(config)
+        excess_ms = config_tracker.used[config] - fair_usage
+        return type_tracker.is_over(work_type) and excess_ms > MIN_JOB_CHARGE_MS
 
     def place(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
-        blocked_result, priority = result_blocked_by(self.state, item), item.spec.priority
-        critical_rank = (
-            BlockedResult.VERDICT
-            if priority > self._max_stage_priority
-            else min(blocked_result, BlockedResult.TRAINING)
-        )
+        blocked_result = result_blocked_by(self.state, item)
+        priority = item.spec.priority
+        if priority > self._max_stage_priority:
+            critical_rank = BlockedResult.VERDICT
+        else:
+            critical_rank = min(blocked_result, BlockedResult.TRAINING)
         return UrgencyKey(critical_rank, -priority, blocked_result)
 
     def urgency(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
@@ -248,10 +266,19 @@ class FairShareBalance:
 
         Work types are compared before configs, because a work type's only config always has all of that type's usage.
         """
-        spec, rank = item.spec, self.place(item)
-        types, configs = self.types[on_gpu], self.configs[on_gpu, spec.work_type]
-        over_share = (
-            rank.first is BlockedResult.TRAINING and types.is_over(spec.work_type),
-            configs.is_over(spec.config),
+        spec = item.spec
+        urgency = self.place(item)
+        type_tracker = self.types[on_gpu]
+        config_tracker = self.configs[on_gpu, spec.work_type]
+        is_type_over_share = urgency.first is BlockedResult.TRAINING and type_tracker.is_over(spec.work_type)
+        is_config_over_share = config_tracker.is_over(spec.config)
+        return (
+            urgency.first,
+            is_type_over_share,
+            is_config_over_share,
+            urgency.negated_priority,
+            urgency.waits,
+            type_tracker.get_usage_to_share_ratio(spec.work_type),
+            config_tracker.get_usage_to_share_ratio(spec.config),
+            item.seq,
         )
-        return rank.first, *over_share, *rank[1:], types.had(spec.work_type), configs.had(spec.config), item.seq

@@ -21,11 +21,15 @@ class Pool(NamedTuple):
 
 def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
     """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
-    if not (network := gang_network(peer)):
+    network = gang_network(peer)
+    if not network:
         return
-    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus) if needs.gpus else {}
-    if len(models) < 2:
-        yield Pool(network, next(iter(models), "")), peer
+    if not needs.gpus or not peer.facts.gpus:
+        yield Pool(network, ""), peer
+        return
+    models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus)
+    if len(models) == 1:
+        yield Pool(network, peer.facts.gpus[0].name), peer
         return
     for model in models:
         gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)

@@ -17,12 +17,13 @@ from ringrift_cluster.scheduler.node_selection import Allocation, D, NodeOffer, 
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork
+from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
 
 
-class _Candidate(NamedTuple):
+class _GangMemberCandidate(NamedTuple):
     #: Nodes on which jobs fail to start come last, after those on which the item has already failed.
     sort_key: tuple[int, bool, NodeRank]
     peer: Peer
@@ -32,7 +33,7 @@ class _Candidate(NamedTuple):
 def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
-    candidates: dict[Pool, list[_Candidate]] = defaultdict(list)
+    candidates: dict[Pool, list[_GangMemberCandidate]] = defaultdict(list)
     avoided = offers.avoided_nodes(state, item)
     for name, peer in offers.peers.items():
         if name in avoided.suspended:
@@ -40,22 +41,31 @@ def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> All
         for pool, pool_peer in node_pools(peer, needs):
             jobs = offers.jobs(name)
             offer = offers.look(state, demand, pool_peer, jobs)
-            if offer is not None and not (offer.jobs and pool.network in offers.reserved_networks):
-                failed_starts = avoided.failure_counts.get(name, 0)
-                sort_key = failed_starts, name in item.failed_on, rank_node(state, peer, jobs, offer)
-                candidates[pool].append(_Candidate(sort_key, peer, offer))
-    gangs = {
-        pool: nsmallest(needs.nodes, nodes, key=attrgetter("sort_key"))
-        for pool, nodes in candidates.items()
-        if len(nodes) >= needs.nodes
-    }
+            if offer is None:
+                continue
+            needs_reservation = bool(offer.jobs)
+            if needs_reservation and pool.network in offers.reserved_networks:
+                continue
+            failed_starts = avoided.failure_counts.get(name, 0)
+            sort_key = failed_starts, name in item.failed_on, rank_node(state, peer, jobs, offer)
+            candidates[pool].append(_GangMemberCandidate(sort_key, peer, offer))
+
+    gangs: dict[Pool, list[_GangMemberCandidate]] = {}
+    for pool, pool_candidates in candidates.items():
+        if len(pool_candidates) >= needs.nodes:
+            gangs[pool] = nsmallest(needs.nodes, pool_candidates, key=attrgetter("sort_key"))
     if not gangs:
         return None
-    pool = min(gangs, key=lambda pool: (gangs[pool][-1].sort_key, pool))
-    reason = f"network={pool.network} power={-sum(member.offer.cost[-1] for member in gangs[pool])}"
-    members = tuple(Allocation(member.peer, member.offer.gpus, member.offer.jobs, reason) for member in gangs[pool])
-    awaited_jobs = tuple(job for member in members for job in member.jobs)
-    return Allocation(members[0].peer, members[0].gpus, awaited_jobs, reason, gang=members)
+
+    best_pool = min(gangs, key=lambda pool: (gangs[pool][-1].sort_key, pool))
+    total_power = -sum(member.offer.cost[-1] for member in gangs[best_pool])
+    reason = f"network={best_pool.network} power={total_power}"
+    members = []
+    awaited_jobs: list[Job] = []
+    for member in gangs[best_pool]:
+        members.append(Allocation(member.peer, member.offer.gpus, member.offer.jobs, reason))
+        awaited_jobs.extend(member.offer.jobs)
+    return Allocation(members[0].peer, members[0].gpus, tuple(awaited_jobs), reason, gang=tuple(members))
 
 
 def placement_command(item: Work, allocation: Allocation) -> Command:

@@ -40,9 +40,16 @@ class GpuPowerRange(NamedTuple):
 def board_size_class(config: str) -> int:
     """Infer the board size class from a config's name, or return 0. The cell count doubles with each class."""
     board = parse_config_key(config).get("board", "")
-    match = re.search(r"[0-9]{1,3}$", board)
-    width = WIDTHS.get(board, int(match[0]) if match else 0)
-    return round(2 * math.log2(width)) if width > 1 else 0
+    width_match = re.search(r"[0-9]{1,3}$", board)
+    if board in WIDTHS:
+        width = WIDTHS[board]
+    elif width_match:
+        width = int(width_match[0])
+    else:
+        return 0
+    if width <= 1:
+        return 0
+    return round(2 * math.log2(width))
 
 
 def gpu_ranges_by_board(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuPowerRange]:
@@ -51,22 +58,21 @@ def gpu_ranges_by_board(weights: Mapping[str, int], powers: Mapping[int, int]) -
     `weights` holds the weight of each config that runs self-play on GPUs. `powers` maps a power rating to the number of
     GPUs with that rating.
     """
-    sizes: Counter[int] = Counter()
+    weight_by_size: Counter[int] = Counter()
     for config, weight in weights.items():
-        sizes[board_size_class(config)] += max(weight, 1)
-    del sizes[0]
+        weight_by_size[board_size_class(config)] += max(weight, 1)
+    del weight_by_size[0]
     unassigned = {power: float(count) for power, count in sorted(powers.items()) if count}
-    if len(sizes) < 2 or not unassigned:
+    if len(weight_by_size) < 2 or not unassigned:
         return {}
-    gpus, total_throughput = (
-        sum(unassigned.values()),
-        sum(count * estimate_selfplay_speed(power) for power, count in unassigned.items()),
-    )
+    total_gpu_count = sum(unassigned.values())
+    total_throughput = sum(count * estimate_selfplay_speed(power) for power, count in unassigned.items())
     ranges = {}
-    for size, weight in sorted(sizes.items()):
-        fraction = weight / sizes.total()
-        assigned_powers, gpu_count = _assign_weakest(unassigned, fraction * total_throughput)
-        ranges[size] = GpuPowerRange(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
+    for size, weight in sorted(weight_by_size.items()):
+        fraction = weight / weight_by_size.total()
+        assigned_powers, gpu_count = _assign_weakest_gpus(unassigned, fraction * total_throughput)
+        relative_time = gpu_count / total_gpu_count / fraction
+        ranges[size] = GpuPowerRange(assigned_powers[0], assigned_powers[-1], relative_time)
     return ranges
 
 
@@ -75,22 +81,24 @@ def estimate_selfplay_speed(power: int) -> float:
     return math.sqrt(power)
 
 
-def _assign_weakest(left: dict[int, float], throughput: float) -> tuple[list[int], float]:
+def _assign_weakest_gpus(unassigned: dict[int, float], throughput: float) -> tuple[list[int], float]:
     """Assign the weakest GPUs that together provide the given throughput. Return their power ratings and their count.
 
     A power rating that is shared with larger boards is omitted from the result, unless it is the only one.
     """
-    assigned_powers, gpu_count = [], 0.0
-    for power in list(left):
-        count = min(left[power], throughput / estimate_selfplay_speed(power))
+    assigned_powers = []
+    gpu_count = 0.0
+    for power in list(unassigned):
+        speed = estimate_selfplay_speed(power)
+        count = min(unassigned[power], throughput / speed)
         assigned_powers.append(power)
         gpu_count += count
-        throughput -= count * estimate_selfplay_speed(power)
-        left[power] -= count
-        if left[power] > EPSILON:
+        throughput -= count * speed
+        unassigned[power] -= count
+        if unassigned[power] > EPSILON:
             return assigned_powers[:-1] or assigned_powers, gpu_count
-        if len(left) > 1:
-            del left[power]
+        if len(unassigned) > 1:
+            del unassigned[power]
         if throughput <= EPSILON:
             break
     return assigned_powers, gpu_count

@@ -8,7 +8,7 @@ A100.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 from statemachine.schema.peers import Peer
@@ -132,7 +132,7 @@ SLOWER_PER_GIB = (("RADEON", 5), ("ARC", 5))
 #: A GPU that shares system memory has about this many times the memory of a comparable discrete GPU.
 SHARED_MEMORY_FACTOR = 8
 #: Apple chips are rated by this size factor times a factor for their generation, and always rank below discrete GPUs.
-APPLE = {"PRO": 1.5, "MAX": 2.0, "ULTRA": 2.4}
+APPLE_SIZE_FACTORS = (("PRO", 1.5), ("MAX", 2.0), ("ULTRA", 2.4))
 MAX_APPLE_POWER = 19
 UNKNOWN_GPU_POWER = 10
 #: Maximum number of MIG slices for the GPUs that do not have the usual 7.
@@ -142,41 +142,61 @@ MAX_MIG_SLICES = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
 @lru_cache(4096)
 def relative_gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
     """Return the relative power of a GPU from its driver-reported name. Set `shared` if the GPU uses system memory."""
-    words = f" {' '.join(re.findall(r'[A-Z0-9]+', name.upper()))} "
+    name_words = re.findall(r"[A-Z0-9]+", name.upper())
+    words = f" {' '.join(name_words)} "
     if " APPLE " in words or " MPS " in words:
-        return _apple_gpu_rating(words)
+        return _rate_apple_gpu(words)
     gib = memory_bytes / GIB
-    power = next((float(power) for keyword, power in GPU_POWER if f" {keyword} " in words), 0.0)
-    if not power and LEGACY_GPU_PATTERN.search(words):
-        return round(20 + gib)
+    power = _look_up_by_keyword(GPU_POWER, words, default=0)
     if not power:
-        per_gib = next((rating for keyword, rating in SLOWER_PER_GIB if f" {keyword} " in words), POWER_PER_GIB)
-        power = gib * per_gib / (SHARED_MEMORY_FACTOR if shared else 1) or UNKNOWN_GPU_POWER
+        if LEGACY_GPU_PATTERN.search(words):
+            return round(20 + gib)
+        power = gib * _look_up_by_keyword(SLOWER_PER_GIB, words, default=POWER_PER_GIB)
+        if shared:
+            power /= SHARED_MEMORY_FACTOR
+        power = power or UNKNOWN_GPU_POWER
     for variant, factor in VARIANTS:
-        power *= factor if f" {variant} " in words else 1.0
-    if mig_match := re.search(r" MIG (\d+)G ", words):
-        power *= int(mig_match[1]) / next((slices for keyword, slices in MAX_MIG_SLICES if f" {keyword} " in words), 7)
+        if f" {variant} " in words:
+            power *= factor
+    mig_match = re.search(r" MIG (\d+)G ", words)
+    if mig_match:
+        max_slices = _look_up_by_keyword(MAX_MIG_SLICES, words, default=7)
+        power *= int(mig_match[1]) / max_slices
     return max(round(power), 1)
 
 
-def _apple_gpu_rating(words: str) -> int:
-    generation = re.search(r" M(\d+) ", words)
-    size = next((factor for part, factor in APPLE.items() if f" {part} " in words), 1.0)
-    return min(round(size * (3 + int(generation[1]) if generation else 3)), MAX_APPLE_POWER)
+def _look_up_by_keyword(table: Iterable[tuple[str, float]], words: str, default: float) -> float:
+    """Return the value of the first keyword in `table` that occurs in `words`, which is padded with spaces."""
+    for keyword, value in table:
+        if f" {keyword} " in words:
+            return value
+    return default
+
+
+def _rate_apple_gpu(words: str) -> int:
+    size_factor = _look_up_by_keyword(APPLE_SIZE_FACTORS, words, default=1.0)
+    generation_factor = 3
+    generation_match = re.search(r" M(\d+) ", words)
+    if generation_match:
+        generation_factor += int(generation_match[1])
+    return min(round(size_factor * generation_factor), MAX_APPLE_POWER)
 
 
 def node_gpu_ratings(peer: Peer) -> Mapping[str, int]:
     """Return the power rating of each GPU of a node, by UUID."""
-    return {gpu.uuid: _device_rating(gpu, peer) for gpu in peer.facts.gpus}
+    return {gpu.uuid: _rate_gpu_or_partition(gpu, peer) for gpu in peer.facts.gpus}
 
 
-def _device_rating(gpu: Gpu, peer: Peer) -> int:
+def _rate_gpu_or_partition(gpu: Gpu, peer: Peer) -> int:
     shared = bool(gpu.memory_bytes) and gpu.memory_bytes == peer.facts.ram_bytes
     power = relative_gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
     if not gpu.part_of or " MIG " in gpu.name:
         return power
     # For a partitioned GPU, the name describes the whole device, but the memory size is that of the partition.
+    device_bytes = sum(other.memory_bytes for other in peer.facts.gpus if other.part_of == gpu.part_of)
     memory_match = re.search(r"(\d+) ?GB", gpu.name)
-    partition_bytes = sum(other.memory_bytes for other in peer.facts.gpus if other.part_of == gpu.part_of)
-    device_bytes = max(int(memory_match[1]) * GIB if memory_match else 0, partition_bytes)
-    return max(round(power * gpu.memory_bytes / device_bytes), 1) if device_bytes else power
+    if memory_match:
+        device_bytes = max(device_bytes, int(memory_match[1]) * GIB)
+    if not device_bytes:
+        return power
+    return max(round(power * gpu.memory_bytes / device_bytes), 1)

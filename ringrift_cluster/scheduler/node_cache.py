@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
@@ -18,7 +19,12 @@ from ringrift_cluster.scheduler.gpu_affinity import (
 )
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
-from ringrift_cluster.scheduler.node_selection import NodeRequirements, OfferCache, is_overloaded, work_offer_function
+from ringrift_cluster.scheduler.node_selection import (
+    NodeRequirements,
+    OfferCache,
+    build_work_offer_function,
+    is_overloaded,
+)
 from ringrift_cluster.scheduler.training_placement import reservation_offer
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
@@ -37,7 +43,7 @@ class _CachedNode(NamedTuple):
 
     peer: Peer
     #: A fingerprint that changes whenever the node's jobs or failure count change.
-    mark: tuple[int, str, int, int]
+    fingerprint: tuple[int, str, int, int]
     #: The node's jobs. Empty if the node is not schedulable.
     jobs: Sequence[Job]
 
@@ -47,132 +53,144 @@ class NodeCache:
 
     def __init__(self) -> None:
         self.for_work: OfferCache[NodeRequirements] = OfferCache(
-            work_offer_function(self._max_jobs_per_device, lambda size: self._suitable.get(size))
+            build_work_offer_function(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
         )
         self.for_reservations: OfferCache[training_placement.ReservationDemand] = OfferCache(
-            reservation_offer, of_all=True
+            reservation_offer, requires_all_nodes=True
         )
-        self._running = RunningJobUsage()
-        self._seen: dict[str, _CachedNode] = {}
+        self._running_usage = RunningJobUsage()
+        self._nodes: dict[str, _CachedNode] = {}
         #: The fair share of each config.
         self.share: Mapping[str, float] = {}
         #: The target number of jobs on each node, by resource needs.
-        self._targets: dict[Needs, dict[str, int]] = {}
-        self._measured: Callable[[str], int] = lambda device: 1
-        #: The cached results of `_measured`, by GPU name.
-        self._sharing: dict[str, int] = {}
-        #: The number of GPUs with each power rating, and the preferred GPUs for each board size.
-        self._powers: Counter[int] = Counter()
-        self._suitable: Mapping[int, GpuPowerRange] = {}
+        self._job_targets: dict[Needs, dict[str, int]] = {}
+        self._compute_sharing_limit: Callable[[str], int] = lambda gpu_name: 1
+        #: The cached results of `_compute_sharing_limit`, by GPU name.
+        self._sharing_limits: dict[str, int] = {}
+        self._gpu_count_by_power: Counter[int] = Counter()
+        #: The preferred GPUs for each board size.
+        self._gpu_ranges: Mapping[int, GpuPowerRange] = {}
         #: The weights of the configs that run self-play on GPUs.
-        self._weights: Mapping[str, int] = {}
+        self._config_weights: Mapping[str, int] = {}
         #: The settings that the cached values were computed from, and the time of that computation.
-        self._rules: tuple[object, ...] = ()
+        self._settings: tuple[object, ...] = ()
         self._refreshed_at_ms = 0
 
     def refresh(self, state: State, *, everywhere: bool = False) -> None:
         """Start a scheduling pass by updating the nodes that have changed since the previous pass."""
-        self.for_work.begin(everywhere=everywhere)
-        self.for_reservations.begin(everywhere=everywhere)
-        index, cached = state.index, self._seen
+        self.for_work.begin_pass(evaluate_all_nodes=everywhere)
+        self.for_reservations.begin_pass(evaluate_all_nodes=everywhere)
+        index = state.index
+        cached_nodes = self._nodes
         for name, peer in state.peers.items():
             job_names = index.live_jobs.get(name, {})
-            failures = quarantine.node_failure_count(peer, state.now_ms, state.timing) if peer.failures else 0
+            failure_count = 0
+            if peer.failures:
+                failure_count = quarantine.node_failure_count(peer, state.now_ms, state.timing)
             # Job names are unique and kept in insertion order, so the count and the last name reveal any change.
-            fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failures
-            previous = cached.get(name)
-            if previous is None or fingerprint != previous.mark or not _same_for_scheduling(peer, previous.peer):
-                self._store_node(
-                    state,
-                    name,
-                    _CachedNode(
-                        peer, fingerprint, [state.jobs[job] for job in job_names] if _is_schedulable(peer) else ()
-                    ),
-                )
-        if len(cached) > len(state.peers):
-            for name in cached.keys() - state.peers.keys():
+            fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failure_count
+            cached = cached_nodes.get(name)
+            if cached is not None and fingerprint == cached.fingerprint and _is_same_for_scheduling(peer, cached.peer):
+                continue
+            jobs: Sequence[Job] = ()
+            if _is_schedulable(peer):
+                jobs = [state.jobs[job] for job in job_names]
+            self._store_node(state, name, _CachedNode(peer, fingerprint, jobs))
+        if len(cached_nodes) > len(state.peers):
+            for name in cached_nodes.keys() - state.peers.keys():
                 self._remove_node(name)
-        self._refresh_estimates(state)
+        self._refresh_shares_and_gpu_preferences(state)
 
     def balance(self, state: State) -> FairShareBalance:
         """Return the fair-share usage of all work types and configs, including running jobs."""
-        return FairShareBalance(state, self._running, self.share)
+        return FairShareBalance(state, self._running_usage, self.share)
 
     def target_jobs(self, state: State, needs: Needs) -> int:
         """Return how many self-play jobs with these resource needs the cluster should run if it has no other work.
 
         If many nodes are not cached yet, some of them are counted only in later passes.
         """
-        targets = self._targets.setdefault(needs, {})
-        if len(targets) < len(self._seen):
-            for name in list(islice((name for name in self._seen if name not in targets), MAX_COUNTED)):
-                targets[name] = node_target_jobs(state, self._seen[name].peer, needs, self._max_jobs_per_device)
+        targets = self._job_targets.setdefault(needs, {})
+        if len(targets) < len(self._nodes):
+            uncounted_nodes = (name for name in self._nodes if name not in targets)
+            for name in list(islice(uncounted_nodes, MAX_COUNTED)):
+                targets[name] = node_target_jobs(state, self._nodes[name].peer, needs, self._get_max_jobs_per_gpu)
         return sum(targets.values())
 
     def _store_node(self, state: State, name: str, entry: _CachedNode) -> None:
-        if name in self._seen:
+        if name in self._nodes:
             self._remove_node(name)
-        self._seen[name] = entry
+        self._nodes[name] = entry
         for job in entry.jobs:
-            self._running.add(job)
+            self._running_usage.add_job(job)
         if _is_schedulable(entry.peer):
-            self._powers.update(node_gpu_ratings(entry.peer).values())
-            self.for_work.write(name, entry.peer, entry.jobs)
-            self.for_reservations.write(name, entry.peer, entry.jobs)
+            self._gpu_count_by_power.update(node_gpu_ratings(entry.peer).values())
+            self.for_work.store_node(name, entry.peer, entry.jobs)
+            self.for_reservations.store_node(name, entry.peer, entry.jobs)
 
     def _remove_node(self, name: str) -> None:
-        entry = self._seen.pop(name)
+        entry = self._nodes.pop(name)
         for job in entry.jobs:
-            self._running.remove(job)
+            self._running_usage.remove_job(job)
         if _is_schedulable(entry.peer):
-            self._powers.subtract(node_gpu_ratings(entry.peer).values())
-        for targets in self._targets.values():
+            self._gpu_count_by_power.subtract(node_gpu_ratings(entry.peer).values())
+        for targets in self._job_targets.values():
             targets.pop(name, None)
-        self.for_work.remove(name)
-        self.for_reservations.remove(name)
+        self.for_work.remove_node(name)
+        self.for_reservations.remove_node(name)
 
-    def _refresh_estimates(self, state: State) -> None:
+    def _refresh_shares_and_gpu_preferences(self, state: State) -> None:
         """Recompute config shares and GPU preferences if the settings have changed or the cache has expired."""
-        rules = state.limits, state.timing, state.configs()
-        changed = len(self._rules) != len(rules) or any(a is not b for a, b in zip(rules, self._rules, strict=True))
-        weights = _gpu_config_weights(state)
-        suitable = gpu_ranges_by_board(weights or DEFAULT_WEIGHTS, self._powers)
-        changed |= suitable != self._suitable
-        if not changed and state.now_ms < self._refreshed_at_ms + CACHE_TTL_MS:
+        settings = state.limits, state.timing, state.configs()
+        are_settings_same = len(self._settings) == len(settings) and all(map(operator.is_, settings, self._settings))
+        weights = _collect_gpu_config_weights(state)
+        gpu_ranges = gpu_ranges_by_board(weights or DEFAULT_WEIGHTS, self._gpu_count_by_power)
+        has_changed = not are_settings_same or gpu_ranges != self._gpu_ranges
+        if not has_changed and state.now_ms < self._refreshed_at_ms + CACHE_TTL_MS:
             return
-        self._rules, self._refreshed_at_ms = rules, state.now_ms
-        self._weights, self._suitable = weights, suitable
-        self.share = {key: part * self.time(key) for key, part in config_shares(config_priorities(state)).items()}
-        self._measured = max_jobs_per_gpu(state)
-        sharing = {device: self._measured(device) for device in self._sharing}
-        if changed or sharing != self._sharing:
-            self._sharing = sharing
-            self._targets.clear()
-            self.for_work.forget()
-            self.for_reservations.forget()
+        self._settings = settings
+        self._refreshed_at_ms = state.now_ms
+        self._config_weights = weights
+        self._gpu_ranges = gpu_ranges
+        shares = config_shares(config_priorities(state))
+        self.share = {key: share * self.time(key) for key, share in shares.items()}
+        self._compute_sharing_limit = max_jobs_per_gpu(state)
+        sharing_limits = {gpu_name: self._compute_sharing_limit(gpu_name) for gpu_name in self._sharing_limits}
+        if has_changed or sharing_limits != self._sharing_limits:
+            self._sharing_limits = sharing_limits
+            self._job_targets.clear()
+            self.for_work.clear_rankings()
+            self.for_reservations.clear_rankings()
 
     def time(self, config: str) -> float:
         """Return the GPU time that a config needs for its share, relative to other configs."""
-        gpu_range = self._suitable.get(board_size_class(config)) if config in self._weights else None
-        return gpu_range.time if gpu_range else 1.0
+        if config not in self._config_weights:
+            return 1.0
+        gpu_range = self._gpu_ranges.get(board_size_class(config))
+        if gpu_range is None:
+            return 1.0
+        return gpu_range.time
 
-    def _max_jobs_per_device(self, device: str) -> int:
-        if device not in self._sharing:
-            self._sharing[device] = self._measured(device)
-        return self._sharing[device]
+    def _get_max_jobs_per_gpu(self, gpu_name: str) -> int:
+        if gpu_name not in self._sharing_limits:
+            self._sharing_limits[gpu_name] = self._compute_sharing_limit(gpu_name)
+        return self._sharing_limits[gpu_name]
 
 
-def _gpu_config_weights(state: State) -> Mapping[str, int]:
+def _collect_gpu_config_weights(state: State) -> Mapping[str, int]:
     """Return the weights of the enabled configs that run self-play on GPUs."""
-    enabled = {key: config for key, config in state.configs().items() if config.enabled}
-    return {key: config.weight for key, config in enabled.items() if state.resource_needs(config.selfplay.stage).gpus}
+    weights = {}
+    for key, config in state.configs().items():
+        if config.enabled and state.resource_needs(config.selfplay.stage).gpus:
+            weights[key] = config.weight
+    return weights
 
 
 def _is_schedulable(peer: Peer) -> bool:
     return peer.status is PeerStatus.ALIVE and not peer.draining
 
 
-def _same_for_scheduling(a: Peer, b: Peer) -> bool:
+def _is_same_for_scheduling(a: Peer, b: Peer) -> bool:
     """Return whether two records of a node are equivalent for scheduling. Heartbeats also update unrelated fields."""
     return a is b or (
         a.facts is b.facts

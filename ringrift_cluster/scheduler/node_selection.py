@@ -8,7 +8,7 @@ comes last. Training jobs follow separate rules; see `training_placement`.
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -66,24 +66,30 @@ class NodeRequirements(NamedTuple):
     work_type: str
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
-    measured: bool
+    is_sharing_measured: bool
     #: The board size class (see `board_size_class`), or 0 if the item needs no GPU.
-    size: int = 0
+    board_size: int = 0
     #: The required programs that are missing on at least one node.
     lacked: tuple[str, ...] = ()
 
 
 def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
     """Return the demand of work items with the given type, config, resource needs and template."""
-    measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
-    kind = work_type if work_type in WHOLE_GPU_TYPES or work_type in state.index.start_failures else ""
-    size = board_size_class(config) if needs.gpus else 0
-    return NodeRequirements(kind, needs, measured, size, programs_missing_on_nodes(state, template, config))
+    is_sharing_measured = work_type in GPU_SHARING_TYPES and needs.gpus == 1 and state.config(config) is not None
+    has_own_rules = work_type in WHOLE_GPU_TYPES or work_type in state.index.start_failures
+    return NodeRequirements(
+        work_type if has_own_rules else "",
+        needs,
+        is_sharing_measured,
+        board_size_class(config) if needs.gpus else 0,
+        programs_missing_on_nodes(state, template, config),
+    )
 
 
 def is_overloaded(peer: Peer) -> bool:
     """Return whether a node is short of CPU or memory, including usage by processes outside the cluster."""
-    if not (load := peer.load):
+    load = peer.load
+    if not load:
         return False
     return load.cpu_busy_percent >= BUSY_PERCENT or load.ram_free_bytes < MIN_FREE_RAM_FRACTION * peer.facts.ram_bytes
 
@@ -106,10 +112,11 @@ NodeRank = tuple[tuple[int, ...], int, int, str]
 
 
 def rank_node(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
-    failures = quarantine.node_failure_count(peer, state.now_ms, state.timing)
-    slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
+    failure_count = quarantine.node_failure_count(peer, state.now_ms, state.timing)
+    free_slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
     # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
-    return (failures.bit_length() > 2, *offer.cost), -slots, failures, peer.peer
+    fails_often = failure_count >= 4
+    return (fails_often, *offer.cost), -free_slots, failure_count, peer.peer
 
 
 @dataclass(slots=True)
@@ -125,10 +132,10 @@ class _OfferRanking:
 class OfferCache(Generic[D]):
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
-    def __init__(self, look: OfferFunction[D], *, of_all: bool = False) -> None:
+    def __init__(self, look: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:
         self.look = look
         #: Whether `best` returns a result only after all changed nodes have been evaluated.
-        self._requires_all_nodes = of_all
+        self._requires_all_nodes = requires_all_nodes
         #: The schedulable nodes.
         self.peers: dict[str, Peer] = {}
         #: The gang networks on which a gang holds a reservation in the current pass.
@@ -138,29 +145,30 @@ class OfferCache(Generic[D]):
         self._planned: dict[str, Sequence[Job]] = {}
         self._rankings: dict[D, _OfferRanking] = {}
         self._evaluations_left = 0
-        self._holders: dict[tuple[str, ...], Counter[str]] = {}
+        self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
         self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
 
-    def begin(self, *, everywhere: bool = False) -> None:
+    def begin_pass(self, *, evaluate_all_nodes: bool = False) -> None:
         """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
         for name in self._planned:
             self._invalidate_node(name)
         self._planned.clear()
-        self._holders.clear()
+        self._local_input_counts.clear()
         self._avoided.clear()
         self.reserved_networks.clear()
-        self._evaluations_left = sys.maxsize if everywhere else MAX_NODE_EVALUATIONS
+        self._evaluations_left = sys.maxsize if evaluate_all_nodes else MAX_NODE_EVALUATIONS
 
-    def forget(self) -> None:
+    def clear_rankings(self) -> None:
         """Discard all cached rankings. Call this after the scheduling rules have changed."""
         self._rankings.clear()
 
-    def write(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
+    def store_node(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
         """Add or update a schedulable node and its jobs."""
-        self.peers[name], self._jobs[name] = peer, jobs
+        self.peers[name] = peer
+        self._jobs[name] = jobs
         self._invalidate_node(name)
 
-    def remove(self, name: str) -> None:
+    def remove_node(self, name: str) -> None:
         """Remove a node that is no longer schedulable."""
         if self.peers.pop(name, None) is not None:
             del self._jobs[name]
@@ -168,9 +176,11 @@ class OfferCache(Generic[D]):
 
     def jobs(self, name: str) -> Sequence[Job]:
         """Return a node's jobs, including the changes planned in the current pass."""
-        return self._planned[name] if name in self._planned else self._jobs[name]
+        if name in self._planned:
+            return self._planned[name]
+        return self._jobs[name]
 
-    def plan(self, name: str, jobs: Sequence[Job]) -> None:
+    def set_planned_jobs(self, name: str, jobs: Sequence[Job]) -> None:
         """Record the jobs that a node is expected to have after the current pass."""
         self._planned[name] = jobs
         self._invalidate_node(name)
@@ -195,20 +205,32 @@ class OfferCache(Generic[D]):
         def is_preferred(name: str) -> bool:
             return name not in failure_counts and name not in item.failed_on
 
-        best = next((rank for rank in ranking.order if is_preferred(rank[-1])), None)
-        if best is None:
-            allowed = (rank for rank in ranking.order if rank[-1] not in suspended)
-            best = min(allowed, key=lambda rank: failure_counts.get(rank[-1], 0), default=None)
-        if best is None or (self._requires_all_nodes and ranking.changed):
+        best_rank = next((rank for rank in ranking.order if is_preferred(rank[-1])), None)
+        if best_rank is None:
+            allowed_ranks = (rank for rank in ranking.order if rank[-1] not in suspended)
+            best_rank = min(allowed_ranks, key=lambda rank: failure_counts.get(rank[-1], 0), default=None)
+        if best_rank is None:
             return None
+        if self._requires_all_nodes and ranking.changed:
+            return None
+
         local_inputs = self._count_local_inputs(state, item.reads)
-        holders = (ranking.offers[name][0] for name in local_inputs if name in ranking.offers and is_preferred(name))
-        tied = (rank for rank in holders if rank[0] == best[0])
-        _, slots, failures, name = min(
-            [best, *islice(tied, MAX_TIED_NODES)], key=lambda key: (-local_inputs.get(key[-1], 0), key)
-        )
-        offer = ranking.offers[name][1]
-        reason = f"power={-offer.cost[-1]} local_inputs={local_inputs.get(name, 0)} room={-slots} failures={failures}"
+        tied_ranks = []
+        for name in local_inputs:
+            if name not in ranking.offers or not is_preferred(name):
+                continue
+            rank, _ = ranking.offers[name]
+            if rank[0] == best_rank[0]:
+                tied_ranks.append(rank)
+                if len(tied_ranks) == MAX_TIED_NODES:
+                    break
+        chosen_rank = min([best_rank, *tied_ranks], key=lambda rank: (-local_inputs.get(rank[-1], 0), rank))
+
+        _, negated_slots, failure_count, name = chosen_rank
+        _, offer = ranking.offers[name]
+        power = -offer.cost[-1]
+        input_count = local_inputs.get(name, 0)
+        reason = f"power={power} local_inputs={input_count} room={-negated_slots} failures={failure_count}"
         return Allocation(self.peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
     def _invalidate_node(self, name: str) -> None:
@@ -241,45 +263,62 @@ class OfferCache(Generic[D]):
 
     def _count_local_inputs(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
         """Count how many of the given input artifacts each node stores."""
-        counts = self._holders.get(inputs)
+        counts = self._local_input_counts.get(inputs)
         if counts is None:
-            artifacts = (state.artifacts.get(digest) for digest in dict.fromkeys(inputs))
-            counts = Counter(holder for artifact in artifacts if artifact is not None for holder in artifact.holders)
-            self._holders[inputs] = counts
+            holders: list[str] = []
+            for digest in dict.fromkeys(inputs):
+                artifact = state.artifacts.get(digest)
+                if artifact is not None:
+                    holders.extend(artifact.holders)
+            counts = self._local_input_counts[inputs] = Counter(holders)
         return counts
 
 
-def work_offer_function(
-    max_jobs: Callable[[str], int], suitable: Callable[[int], GpuPowerRange | None]
+def build_work_offer_function(
+    get_max_jobs: Callable[[str], int], get_gpu_range: Callable[[int], GpuPowerRange | None]
 ) -> OfferFunction[NodeRequirements]:
     """Return a function that computes a node's offer for work that has no reservation.
 
-    `most` returns the maximum number of jobs for a GPU name. `suitable` returns the preferred GPUs for a board size.
+    `get_max_jobs` returns the maximum number of jobs for a GPU name. `get_gpu_range` returns the preferred GPUs for a
+    board size.
     """
 
-    def look(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
+    def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
         # The work type matters only for jobs that need whole GPUs.
         if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.lacked) is not None:
             return None
-        loaded = is_overloaded(peer)
+        is_loaded = is_overloaded(peer)
         if not needs.gpus:
-            return NodeOffer((), (), (loaded, bool(peer.facts.gpus), 0))
-        power = node_gpu_ratings(peer)
-        sharers = Counter(uuid for job in jobs for uuid in job.gpus)
-        free = placeable_gpus(peer, demand.work_type, needs, jobs, state.limits)
-        if demand.measured:
-            names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
-            free = [uuid for uuid in free if sharers[uuid] < max_jobs(names[uuid])]
-        if len(free) < needs.gpus:
-            return None
-        gpu_range = suitable(demand.size)
-        mismatch = {uuid: gpu_range.distance_outside(power[uuid]) if gpu_range else 0 for uuid in free}
-        gpus = tuple(sorted(free, key=lambda uuid: (sharers[uuid], mismatch[uuid], -power[uuid]))[: needs.gpus])
-        shared, total_mismatch, strength = (sum(by_gpu[uuid] for uuid in gpus) for by_gpu in (sharers, mismatch, power))
-        return NodeOffer(gpus, (), (shared, loaded, total_mismatch, -strength), suits=not total_mismatch)
+            return NodeOffer((), (), (is_loaded, bool(peer.facts.gpus), 0))
 
-    return look
+        job_counts: dict[str, int] = defaultdict(int)
+        for job in jobs:
+            for uuid in job.gpus:
+                job_counts[uuid] += 1
+        free_gpus = placeable_gpus(peer, demand.work_type, needs, jobs, state.limits)
+        if demand.is_sharing_measured:
+            gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
+            free_gpus = [uuid for uuid in free_gpus if job_counts[uuid] < get_max_jobs(gpu_names[uuid])]
+        if len(free_gpus) < needs.gpus:
+            return None
+
+        power = node_gpu_ratings(peer)
+        mismatch = dict.fromkeys(free_gpus, 0)
+        gpu_range = get_gpu_range(demand.board_size)
+        if gpu_range is not None:
+            mismatch = {uuid: gpu_range.distance_outside(power[uuid]) for uuid in free_gpus}
+        best_first = sorted(free_gpus, key=lambda uuid: (job_counts[uuid], mismatch[uuid], -power[uuid]))
+        gpus = tuple(best_first[: needs.gpus])
+
+        total_jobs = total_mismatch = total_power = 0
+        for uuid in gpus:
+            total_jobs += job_counts[uuid]
+            total_mismatch += mismatch[uuid]
+            total_power += power[uuid]
+        return NodeOffer(gpus, (), (total_jobs, is_loaded, total_mismatch, -total_power), suits=not total_mismatch)
+
+    return compute_offer
 
 
 def placeholder_job(state: State, item: Work, peer: str, gpus: tuple[str, ...]) -> Job:

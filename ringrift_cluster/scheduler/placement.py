@@ -38,7 +38,7 @@ from ringrift_cluster.scheduler.node_selection import (
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from ringrift_cluster.scheduler.training_placement import (
     ReservationDemand,
-    best_reservation,
+    find_best_reservation,
     needs_more_resources,
     reserve_training,
 )
@@ -47,6 +47,7 @@ from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.types import Needs
 from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
@@ -82,64 +83,70 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
     groups = list(state.index.groups())
     scan_limits = split_budget([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
     queues = [
-        _QueueScan(plan, *group, limit).items_in_placement_order()
+        _QueueScan(plan, *group, limit).iter_items_in_placement_order()
         for group, limit in zip(groups, scan_limits, strict=True)
     ]
     heads = QueueHeads(plan.balance)
 
-    def advance(queue_index: int) -> None:
+    def advance_queue(queue_index: int) -> None:
         """Add a queue's next runnable item, if any, to the queue heads."""
         item = next(queues[queue_index], None)
         if item is not None:
             heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
 
     for queue_index in range(len(queues)):
-        advance(queue_index)
-    while len(plan.commands) < MAX_PLACEMENTS and (candidate := _next_candidate(plan, heads)) is not None:
+        advance_queue(queue_index)
+    while len(plan.commands) < MAX_PLACEMENTS:
+        candidate = _pop_next_candidate(plan, heads)
+        if candidate is None:
+            break
         queue_index, item, allocation = candidate
         if allocation is not None and plan.reserve_for_blocked_items(item):
-            allocation = plan.best_allocation(item)
+            allocation = plan.find_best_allocation(item)
         if allocation is not None:
-            for job in plan.give(item, allocation):
+            for job in plan.place_or_reserve(item, allocation):
                 plan.balance.add(job)
         else:
-            plan.block(item)
-        advance(queue_index)
+            plan.record_blocked_item(item)
+        advance_queue(queue_index)
     return plan
 
 
 class _PlacementCandidate(NamedTuple):
     """The item at the head of a queue and its best allocation, which is None if the item cannot be placed now."""
 
-    number: int
-    row: Work
-    room: Allocation | None
+    queue_index: int
+    item: Work
+    allocation: Allocation | None
 
 
-def _next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCandidate | None:
+def _pop_next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCandidate | None:
     """Remove and return the next item to place, or None if the pass is finished.
 
     If the free GPU is a poor match for the board size of the most urgent item, prefer an equally urgent item that the
     GPU suits.
     """
 
-    def take() -> _PlacementCandidate | None:
+    def pop_head() -> _PlacementCandidate | None:
         head = heads.take()
-        return (
-            _PlacementCandidate(*head, plan.best_allocation(head[1]) if plan.is_runnable(head[1]) else None)
-            if head
-            else None
-        )
+        if head is None:
+            return None
+        queue_index, item = head
+        allocation = plan.find_best_allocation(item) if plan.is_runnable(item) else None
+        return _PlacementCandidate(queue_index, item, allocation)
 
     deferred: list[_PlacementCandidate] = []
-    candidate = take()
-    while candidate is not None and plan.should_defer(candidate.row, candidate.room):
+    candidate = pop_head()
+    while candidate is not None and plan.should_defer_item(candidate.item, candidate.allocation):
         deferred.append(candidate)
-        candidate = take()
-        if candidate is None or len(deferred) > MAX_DEFERRED or not plan.may_overtake(candidate.row, deferred[0].row):
-            # There is no better match. Use the most urgent item, so that the GPU does not stay idle.
-            candidate, *deferred = [*deferred, candidate] if candidate else deferred
-            break
+        candidate = pop_head()
+        if candidate is not None:
+            if len(deferred) <= MAX_DEFERRED and plan.may_overtake(candidate.item, deferred[0].item):
+                continue
+            deferred.append(candidate)
+        # There is no better match. Use the most urgent item, so that the GPU does not stay idle.
+        candidate = deferred.pop(0)
+        break
     for queue_index, item, _ in deferred:
         heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
     return candidate
@@ -157,59 +164,67 @@ class SchedulingPass:
         nodes.refresh(state, everywhere=everywhere)
         self.balance = nodes.balance(state)
         self._offers = nodes.for_work
-        self._reservable = nodes.for_reservations
+        self._reservation_offers = nodes.for_reservations
         #: The items that did not fit on any node, most urgent first.
-        self._blocked: list[Work] = []
-        self._attempts = 0
-        self._live = Counter({(kind, config): group.live for kind, config, group in state.index.groups()})
+        self._blocked_items: list[Work] = []
+        self._reservation_attempts = 0
+        self._live_job_counts: Counter[tuple[str, str]] = Counter()
+        for work_type, config, group in state.index.groups():
+            self._live_job_counts[work_type, config] = group.live
         #: The demands that no node can currently satisfy.
         self.unmet: set[NodeRequirements] = set()
         # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
         # pass.
         self.is_aging_pass = seed_for_work(str(state.cluster.fence)) % AGING_PERIOD == 0
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
-        self.is_large_aging_period = state.now_ms // STARVATION_THRESHOLD_MS % AGING_PERIOD == AGING_PERIOD - 1
-        self.unserved = cache(partial(availability.is_artifact_unavailable, state))
+        period_number = state.now_ms // STARVATION_THRESHOLD_MS
+        self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
+        self.is_artifact_unavailable = cache(partial(availability.is_artifact_unavailable, state))
         reservations = reserve_training(state, nodes.for_reservations, self.balance)
         self.reserved_training = {training.work for training, _ in reservations}
         for training, allocation in reservations:
             # If jobs must finish first, the resources that they free are not assigned to other items.
-            self.give(training, allocation)
+            self.place_or_reserve(training, allocation)
 
     def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
-        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._live_job_count) is None
+        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._count_live_jobs) is None
 
     def needs_gpu(self, item: Work) -> bool:
         return self.state.resource_needs(item.spec).gpus > 0
 
-    def should_defer(self, item: Work, allocation: Allocation | None) -> bool:
+    def should_defer_item(self, item: Work, allocation: Allocation | None) -> bool:
         """Return whether a work item should leave its GPU to an item with a better-matching board size.
 
         An item accepts any GPU if it is on the critical path, or if no job of its work type and config is running.
         """
-        if allocation is None or allocation.suits or not self._live_job_count(item.spec.work_type, item.spec.config):
+        if allocation is None or allocation.suits:
+            return False
+        if not self._count_live_jobs(item.spec.work_type, item.spec.config):
             return False
         return self.balance.place(item).first >= BlockedResult.TRAINING
 
     def may_overtake(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
-        kind, place = item.spec.work_type, self.balance.place
-        over_share = self.balance.configs[True, kind].is_over(item.spec.config)
-        return kind == other.spec.work_type and place(item) == place(other) and not over_share
+        work_type = item.spec.work_type
+        is_over_share = self.balance.configs[True, work_type].is_over(item.spec.config)
+        if is_over_share or work_type != other.spec.work_type:
+            return False
+        return self.balance.place(item) == self.balance.place(other)
 
-    def _live_job_count(self, work_type: str, config: str) -> int:
-        return self._live[work_type, config]
+    def _count_live_jobs(self, work_type: str, config: str) -> int:
+        return self._live_job_counts[work_type, config]
 
-    def best_allocation(self, item: Work, unmet: set[NodeRequirements] | None = None) -> Allocation | None:
+    def find_best_allocation(self, item: Work, unmet: set[NodeRequirements] | None = None) -> Allocation | None:
         """Return the best allocation for a work item.
 
         If there is none, add the item's demand to `unmet`, which defaults to `self.unmet`.
         """
-        spec, unmet = item.spec, self.unmet if unmet is None else unmet
-        demand = build_node_requirements(
-            self.state, spec.work_type, spec.config, self.state.resource_needs(spec), spec.template
-        )
+        if unmet is None:
+            unmet = self.unmet
+        spec = item.spec
+        needs = self.state.resource_needs(spec)
+        demand = build_node_requirements(self.state, spec.work_type, spec.config, needs, spec.template)
         if demand in unmet:
             return None
         if demand.needs.nodes == 1:
@@ -220,53 +235,60 @@ class SchedulingPass:
             unmet.add(demand)
         return allocation
 
-    def block(self, item: Work) -> None:
+    def record_blocked_item(self, item: Work) -> None:
         """Record that a work item did not fit on any node."""
-        if len(self._blocked) < MAX_BLOCKED:
-            self._blocked.append(item)
+        if len(self._blocked_items) < MAX_BLOCKED:
+            self._blocked_items.append(item)
 
-    def reserve_for_blocked_items(self, small: Work) -> bool:
+    def reserve_for_blocked_items(self, small_item: Work) -> bool:
         """Reserve resources for the blocked items that a smaller item would overtake. Return whether any were reserved.
 
         Reserving this late costs nothing while the cluster is full or all items have the same size.
         """
-        assigned_count, blocked, self._blocked = len(self.given), self._blocked, []
-        for item in blocked:
-            if needs_more_resources(self.state, item, small):
-                self._reserve(item)
+        assigned_count = len(self.given)
+        still_blocked = []
+        for item in self._blocked_items:
+            if needs_more_resources(self.state, item, small_item):
+                self._reserve_resources(item)
             else:
-                self._blocked.append(item)
+                still_blocked.append(item)
+        self._blocked_items = still_blocked
         return len(self.given) > assigned_count
 
-    def _reserve(self, item: Work) -> None:
+    def _reserve_resources(self, item: Work) -> None:
         """Reserve resources for a work item, unless no node could run it even when idle."""
         state, spec = self.state, item.spec
-        if self._attempts >= MAX_RESERVATIONS or not self.is_runnable(item):
+        if self._reservation_attempts >= MAX_RESERVATIONS or not self.is_runnable(item):
             return
         if spec.work_type in EXCLUSIVE_TYPES:
-            others = (state.work[name].spec for name in self.given)
-            if any((other.work_type, other.config) == (spec.work_type, spec.config) for other in others):
-                return
-        self._attempts += 1
-        for node in dict.fromkeys(part.peer.peer for allocation in self.given.values() for part in allocation.parts):
-            self._reservable.plan(node, self._offers.jobs(node))
-        lacked = programs_missing_on_nodes(state, spec.template, spec.config)
+            for name in self.given:
+                other = state.work[name].spec
+                if other.work_type == spec.work_type and other.config == spec.config:
+                    return
+        self._reservation_attempts += 1
+        assigned_nodes: list[str] = []
+        for assigned in self.given.values():
+            assigned_nodes.extend(part.peer.peer for part in assigned.parts)
+        for node in dict.fromkeys(assigned_nodes):
+            self._reservation_offers.set_planned_jobs(node, self._offers.jobs(node))
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
         demand = ReservationDemand(
-            spec.work_type, state.resource_needs(spec), waits=True, lacked=lacked, preempts=False
+            spec.work_type, state.resource_needs(spec), waits=True, lacked=missing_programs, preempts=False
         )
-        if (allocation := best_reservation(state, self._reservable, demand, item)) is not None:
-            self.give(item, allocation)
+        allocation = find_best_reservation(state, self._reservation_offers, demand, item)
+        if allocation is not None:
+            self.place_or_reserve(item, allocation)
 
-    def give(self, item: Work, allocation: Allocation) -> list[Job]:
+    def place_or_reserve(self, item: Work, allocation: Allocation) -> list[Job]:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
         jobs = []
         for part in allocation.parts:
             job = placeholder_job(self.state, item, part.peer.peer, part.gpus)
-            self._offers.plan(job.peer, [*self._offers.jobs(job.peer), job])
+            self._offers.set_planned_jobs(job.peer, [*self._offers.jobs(job.peer), job])
             jobs.append(job)
         self.given[item.work] = allocation
         if not allocation.jobs:
-            self._live[item.spec.work_type, item.spec.config] += 1
+            self._live_job_counts[item.spec.work_type, item.spec.config] += 1
             self.commands.append(gang_selection.placement_command(item, allocation))
         return jobs
 
@@ -277,72 +299,82 @@ class _QueueScan:
     def __init__(self, plan: SchedulingPass, work_type: str, config: str, group: WorkGroup, limit: int) -> None:
         self._pass = plan
         self._queue = group.queue
-        self._most = limit
+        self._limit = limit
         state = plan.state
         #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
-        self._demands = {
-            request: build_node_requirements(
-                state, work_type, config, request[1] or state.needs_of_template(request[0]), request[0]
-            )
-            for request in islice(group.asks, limit)
-            if request[0]
-        }
-        self._all_known = len(group.asks) <= limit
+        self._demands: dict[tuple[str, Needs | None], NodeRequirements] = {}
+        for template, item_needs in islice(group.asks, limit):
+            if template:
+                needs = item_needs or state.needs_of_template(template)
+                self._demands[template, item_needs] = build_node_requirements(state, work_type, config, needs, template)
+        self._knows_all_demands = len(group.asks) <= limit
 
-    def items_in_placement_order(self) -> Iterator[Work]:
+    def iter_items_in_placement_order(self) -> Iterator[Work]:
         """Return the runnable items in the order in which they should be placed."""
-        items, state = self._runnable_items(islice(self._queue, self._most)), self._pass.state
-        large_first = self._pass.is_large_aging_period and len(self._demands) > 1
-        if not (self._pass.is_aging_pass or large_first) or (head := next(items, None)) is None:
+        items = self._iter_runnable_items(islice(self._queue, self._limit))
+        ages_large_items = self._pass.is_large_aging_period and len(self._demands) > 1
+        if not self._pass.is_aging_pass and not ages_large_items:
+            return items
+        head = next(items, None)
+        if head is None:
             return items
         # Aging never moves an item ahead of one that blocks a gating decision or the next model.
-        if result_blocked_by(state, head) <= BlockedResult.MODEL:
+        if result_blocked_by(self._pass.state, head) <= BlockedResult.MODEL:
             return chain((head,), items)
-        # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
-        unmet: set[NodeRequirements] = set()
-        aged_item = (
-            next((item for item in self._starving_items() if needs_more_resources(state, item, head)), None)
-            if large_first
-            else None
-        )
+
+        aged_item = None
+        if ages_large_items:
+            aged_item = self._find_starving_item_larger_than(head)
         if aged_item is None and self._pass.is_aging_pass:
-            aged_item = next(
-                (item for item in self._starving_items() if self._pass.best_allocation(item, unmet) is not None), None
-            )
-            if (
-                aged_item is not None
-                and needs_more_resources(state, head, aged_item)
-                and self._pass.best_allocation(head, unmet) is None
-            ):
-                aged_item = None
+            aged_item = self._find_starving_item_that_fits(head)
         if aged_item is None or aged_item is head:
             return chain((head,), items)
-        boosted = replace(aged_item, spec=replace(aged_item.spec, priority=head.spec.priority))
-        return chain((boosted, head), (item for item in items if item is not aged_item))
+        boosted_item = replace(aged_item, spec=replace(aged_item.spec, priority=head.spec.priority))
+        other_items = (item for item in items if item is not aged_item)
+        return chain((boosted_item, head), other_items)
 
-    def _starving_items(self) -> Iterator[Work]:
+    def _find_starving_item_larger_than(self, head: Work) -> Work | None:
+        for item in self._iter_starving_items():
+            if needs_more_resources(self._pass.state, item, head):
+                return item
+        return None
+
+    def _find_starving_item_that_fits(self, head: Work) -> Work | None:
+        """Return the oldest starving item that fits on a node, unless it would overtake a larger, blocked `head`."""
+        plan = self._pass
+        # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
+        unmet: set[NodeRequirements] = set()
+        for item in self._iter_starving_items():
+            if plan.find_best_allocation(item, unmet) is None:
+                continue
+            if needs_more_resources(plan.state, head, item) and plan.find_best_allocation(head, unmet) is None:
+                return None
+            return item
+        return None
+
+    def _iter_starving_items(self) -> Iterator[Work]:
         """Yield the runnable items that have waited long enough to be starving, oldest first."""
         state = self._pass.state
         # Scan from the end of the queue, where the items with the lowest priority are.
-        keys = islice(reversed(self._queue), self._most)
+        keys = islice(reversed(self._queue), self._limit)
         # Filter by age first, because that check is cheapest and few items are old.
-        starving = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= STARVATION_THRESHOLD_MS]
-        return self._runnable_items(sorted(starving, key=itemgetter(1)))
+        cutoff_ms = state.now_ms - STARVATION_THRESHOLD_MS
+        starving_keys = [key for key in keys if state.work[key[2]].ready_at_ms <= cutoff_ms]
+        return self._iter_runnable_items(sorted(starving_keys, key=itemgetter(1)))
 
-    def _runnable_items(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
+    def _iter_runnable_items(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
         plan, state = self._pass, self._pass.state
         for _, _, name in keys:
-            if self._all_known and plan.unmet.issuperset(self._demands.values()):
+            if self._knows_all_demands and plan.unmet.issuperset(self._demands.values()):
                 return
             item = state.work[name]
             spec = item.spec
-            if (
-                name in plan.reserved_training
-                or not spec.template
-                or self._demands.get((spec.template, spec.needs)) in plan.unmet
-            ):
+            if name in plan.reserved_training or not spec.template:
                 continue
-            if plan.is_runnable(item) and not input_obstacle(item, plan.unserved):
+            demand = self._demands.get((spec.template, spec.needs))
+            if demand in plan.unmet:
+                continue
+            if plan.is_runnable(item) and not input_obstacle(item, plan.is_artifact_unavailable):
                 yield item
 
 
@@ -351,6 +383,8 @@ def split_budget(sizes: Sequence[int], budget: int) -> list[int]:
     limits = [0] * len(sizes)
     smallest_first = sorted(range(len(sizes)), key=sizes.__getitem__)
     for served_count, queue_index in enumerate(smallest_first):
-        limits[queue_index] = min(sizes[queue_index], max(budget // (len(sizes) - served_count), 1))
+        remaining_queue_count = len(sizes) - served_count
+        equal_part = max(budget // remaining_queue_count, 1)
+        limits[queue_index] = min(sizes[queue_index], equal_part)
         budget = max(budget - limits[queue_index], 0)
     return limits

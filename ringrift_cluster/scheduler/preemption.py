@@ -13,17 +13,32 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 
 def preempt_selfplay(state: State) -> list[Command]:
     """Stop the self-play jobs that occupy the resources reserved for each overdue training job."""
-    queues = (group.queue for work_type, _, group in state.index.groups() if work_type in WHOLE_GPU_TYPES)
-    if not any(is_training_overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
+    if not _has_overdue_training(state):
         return []
     nodes = node_cache_for(state)
     nodes.refresh(state)
     balance = nodes.balance(state)
-    return [
-        StopJob(job=job.job, fence=job.fence, reason=f"preempted by {item.work}, which has waited too long"[:256])
-        for item, allocation in reserve_training(state, nodes.for_reservations, balance)
+    commands: list[Command] = []
+    for item, allocation in reserve_training(state, nodes.for_reservations, balance):
+        if not is_training_overdue(state, item):
+            continue
         # A gang that also waits for other jobs could not start, so stopping self-play would only waste its work.
-        if is_training_overdue(state, item) and all(map(is_preemptible, allocation.jobs))
-        for job in allocation.jobs
-        if job.desired is Desired.RUN
-    ]
+        if not all(map(is_preemptible, allocation.jobs)):
+            continue
+        reason = f"preempted by {item.work}, which has waited too long"[:256]
+        commands += [
+            StopJob(job=job.job, fence=job.fence, reason=reason)
+            for job in allocation.jobs
+            if job.desired is Desired.RUN
+        ]
+    return commands
+
+
+def _has_overdue_training(state: State) -> bool:
+    for work_type, _, group in state.index.groups():
+        if work_type not in WHOLE_GPU_TYPES:
+            continue
+        for _, _, name in group.queue:
+            if is_training_overdue(state, state.work[name]):
+                return True
+    return False

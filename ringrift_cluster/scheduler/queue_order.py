@@ -1,7 +1,7 @@
 """Chooses the next work item from the heads of all queues.
 
-Items are ordered by `Balance.urgency`. A placement changes only the rank of its own queue, and occasionally the ranks
-of queues that were over their share, so the cost stays low even with hundreds of configs.
+Items are ordered by `FairShareBalance.urgency`. A placement changes only the rank of its own queue, and occasionally
+the ranks of queues that were over their share, so the cost stays low even with hundreds of configs.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class QueueHeads:
 
     def __init__(self, balance: FairShareBalance) -> None:
         self._balance = balance
-        self._lines: dict[tuple[bool, str], _WorkTypeHeads] = {}
+        self._heads_by_type: dict[tuple[bool, str], _WorkTypeQueueHeads] = {}
         #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
         #: resources.
         self._hold_for_gating = gating_work_expected(balance.state)
@@ -30,66 +30,76 @@ class QueueHeads:
     def add(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
         key = on_gpu, item.spec.work_type
-        heads = self._lines.get(key)
+        heads = self._heads_by_type.get(key)
         if heads is None:
-            heads = self._lines[key] = _WorkTypeHeads(self._balance.configs[key])
-        heads.add(queue_index, item, self._balance.place(item))
+            heads = self._heads_by_type[key] = _WorkTypeQueueHeads(self._balance.configs[key])
+        heads.add_head(queue_index, item, self._balance.place(item))
 
     def take(self) -> tuple[int, Work] | None:
         """Remove and return the queue index and work item of the most urgent queue head."""
-        best: tuple[tuple[float, ...], _WorkTypeHeads] | None = None
-        for (on_gpu, _), heads in self._lines.items():
-            if heads.rows:
-                urgency = self._balance.urgency(heads.first(), on_gpu=on_gpu)
-                if best is None or urgency < best[0]:
-                    best = urgency, heads
-        if best is None or (self._hold_for_gating and best[0][0] >= BlockedResult.TRAINING):
+        best_key: tuple[float, ...] = ()
+        best_heads: _WorkTypeQueueHeads | None = None
+        for (on_gpu, _), heads in self._heads_by_type.items():
+            if not heads.items:
+                continue
+            sort_key = self._balance.urgency(heads.peek_most_urgent(), on_gpu=on_gpu)
+            if best_heads is None or sort_key < best_key:
+                best_key, best_heads = sort_key, heads
+        if best_heads is None:
             return None
-        return best[1].take()
+        critical_rank = best_key[0]
+        if self._hold_for_gating and critical_rank >= BlockedResult.TRAINING:
+            return None
+        return best_heads.pop_most_urgent()
 
 
-class _WorkTypeHeads:
+class _WorkTypeQueueHeads:
     """The queue heads of one work type, on either GPUs or CPU slots."""
 
-    def __init__(self, claims: ShareTracker) -> None:
-        self.rows: dict[int, Work] = {}
-        self._places: dict[int, UrgencyKey] = {}
-        self._claims = claims
+    def __init__(self, tracker: ShareTracker) -> None:
+        self.items: dict[int, Work] = {}
+        self._urgencies: dict[int, UrgencyKey] = {}
+        self._tracker = tracker
         #: A min-heap of the ranks of the queue heads.
         self._ranks: list[_Rank] = []
         #: The heap is rebuilt if the total weight changes, or if usage reaches the level at which a queue is back
         #: within its share.
-        self._parts = claims.parts
-        self._until = math.inf
+        self._total_weight = tracker.total_weight
+        self._rebuild_threshold = math.inf
 
-    def add(self, queue_index: int, item: Work, urgency: UrgencyKey) -> None:
-        self.rows[queue_index], self._places[queue_index] = item, urgency
-        heappush(self._ranks, self._queue_sort_key(queue_index))
+    def add_head(self, queue_index: int, item: Work, urgency: UrgencyKey) -> None:
+        self.items[queue_index] = item
+        self._urgencies[queue_index] = urgency
+        heappush(self._ranks, self._rank_queue_head(queue_index))
 
-    def first(self) -> Work:
-        claims = self._claims
-        if claims.parts != self._parts or claims.level >= self._until:
-            self._parts, self._until = claims.parts, math.inf
-            self._ranks = [self._queue_sort_key(queue_index) for queue_index in self.rows]
+    def peek_most_urgent(self) -> Work:
+        tracker = self._tracker
+        if tracker.total_weight != self._total_weight or tracker.fair_usage_per_weight >= self._rebuild_threshold:
+            self._total_weight = tracker.total_weight
+            self._rebuild_threshold = math.inf
+            self._ranks = [self._rank_queue_head(queue_index) for queue_index in self.items]
             heapify(self._ranks)
-        return self.rows[self._ranks[0][-1]]
+        queue_index = self._ranks[0][-1]
+        return self.items[queue_index]
 
-    def take(self) -> tuple[int, Work]:
+    def pop_most_urgent(self) -> tuple[int, Work]:
         queue_index = heappop(self._ranks)[-1]
-        return queue_index, self.rows.pop(queue_index)
+        return queue_index, self.items.pop(queue_index)
 
-    def _queue_sort_key(self, queue_index: int) -> _Rank:
-        item, urgency, claims = self.rows[queue_index], self._places[queue_index], self._claims
+    def _rank_queue_head(self, queue_index: int) -> _Rank:
+        item = self.items[queue_index]
+        urgency = self._urgencies[queue_index]
         config = item.spec.config
-        over_share = claims.is_over(config)
-        if over_share:
-            self._until = min(self._until, claims.recovery_level(config))
+        is_over_share = self._tracker.is_over(config)
+        if is_over_share:
+            threshold = self._tracker.get_threshold_to_be_within_share(config)
+            self._rebuild_threshold = min(self._rebuild_threshold, threshold)
         return (
             urgency.first,
-            over_share,
-            urgency.priority,
+            is_over_share,
+            urgency.negated_priority,
             urgency.waits,
-            claims.weighted_usage(config),
+            self._tracker.get_usage_per_weight(config),
             item.seq,
             queue_index,
         )

@@ -15,7 +15,8 @@ def mean_games_per_job(state: State) -> dict[str, float]:
     """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
     games: dict[str, list[int]] = {}
     for names in state.index.live_jobs.values():
-        for job in map(state.jobs.__getitem__, names):
+        for name in names:
+            job = state.jobs[name]
             if job.games:
                 games.setdefault(job.config, []).append(job.games)
     return {key: sum(counts) / len(counts) for key, counts in games.items()}
@@ -34,8 +35,8 @@ def selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job
     if not selfplay.ahead_games:
         return math.inf
     totals = totals_with_shared_games(state, key)
-    unused = totals.untrained_game_count if totals else 0
+    untrained_games = totals.untrained_game_count if totals else 0
     if not select_training_window(state, key, 1, there=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
-        unused = 0
-    return max(math.ceil((selfplay.ahead_games - unused) / games_per_job), 0)
+        untrained_games = 0
+    return max(math.ceil((selfplay.ahead_games - untrained_games) / games_per_job), 0)
