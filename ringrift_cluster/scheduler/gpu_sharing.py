@@ -40,20 +40,21 @@ def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
     if not state.cluster.supports(SPEED_MEASUREMENT):
         bound = state.limits.jobs_per_gpu
         return lambda device: bound
-    measurements = [
-        measurement
-        for measurement in state.speeds.values()
-        if measurement.work_type == MEASURED_WORK_TYPE and state.now_ms - measurement.at_ms < MEASUREMENT_TTL_MS
-    ]
-    samples = tuple(
-        (measurement.config, (measurement.device, measurement.sharers), speeds.median_games_per_hour(measurement))
-        for measurement in measurements
-    )
-    measured = _measured_sharing_levels(state, measurements)
-    rates = {gpu: rate for gpu, rate in gpu_speeds(samples).items() if gpu in measured}
+    measurements = []
+    samples = []
+    for measurement in state.speeds.values():
+        is_expired = state.now_ms - measurement.at_ms >= MEASUREMENT_TTL_MS
+        if measurement.work_type != MEASURED_WORK_TYPE or is_expired:
+            continue
+        measurements.append(measurement)
+        sharing_level = measurement.device, measurement.sharers
+        samples.append((measurement.config, sharing_level, speeds.median_games_per_hour(measurement)))
+    measured_levels = _find_measured_sharing_levels(state, measurements)
+    fitted_rates = gpu_speeds(tuple(samples))
+    rates = {level: rate for level, rate in fitted_rates.items() if level in measured_levels}
 
     @cache
-    def max_jobs(device: str) -> int:
+    def find_max_jobs(device: str) -> int:
         jobs = 1
         while (device, jobs) in rates:
             next_rate = rates.get((device, jobs + 1))
@@ -62,27 +63,30 @@ def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
             jobs += 1
         return jobs
 
-    return max_jobs
+    return find_max_jobs
 
 
-def _measured_sharing_levels(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
+def _find_measured_sharing_levels(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
     """Return the (GPU name, jobs per GPU) pairs that have enough measurements to be compared.
 
     Some configs never run on a given GPU, because they are restricted to other nodes or have reached their target
     rating. A full series of measurements from a single config is therefore also sufficient.
     """
-    gpu_config_count = sum(
-        config.enabled and config.selfplay.stock > 0 and state.resource_needs(config.selfplay.stage).gpus > 0
-        for config in state.configs().values()
-    )
+    gpu_config_count = 0
+    for config in state.configs().values():
+        if config.enabled and config.selfplay.stock > 0 and state.resource_needs(config.selfplay.stage).gpus > 0:
+            gpu_config_count += 1
     required_configs = min(MIN_MEASURED_CONFIGS, gpu_config_count) or MIN_MEASURED_CONFIGS
-    configs = Counter((measurement.device, measurement.sharers) for measurement in measurements)
-    repeated = {
-        (measurement.device, measurement.sharers)
-        for measurement in measurements
-        if len(measurement.games_per_hour) >= speeds.MAX_JOBS
-    }
-    return repeated | {gpu for gpu, count in configs.items() if count >= required_configs}
+
+    config_counts: Counter[tuple[str, int]] = Counter()
+    measured_levels = set()
+    for measurement in measurements:
+        level = measurement.device, measurement.sharers
+        config_counts[level] += 1
+        has_full_series = len(measurement.games_per_hour) >= speeds.MAX_JOBS
+        if has_full_series or config_counts[level] >= required_configs:
+            measured_levels.add(level)
+    return measured_levels
 
 
 @lru_cache(4)
@@ -97,23 +101,23 @@ def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tu
     # The fit is not sensitive to its starting point, and this estimate is close to the result.
     rates = {(device, jobs): relative_gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
     for _ in range(FIT_ITERATIONS):
-        config_factors = {
-            config: median(speed / rates[gpu] for gpu, speed in pairs) for config, pairs in by_config.items()
-        }
-        rates = {
-            gpu: median(speed / config_factors[config] for config, speed in pairs) for gpu, pairs in by_gpu.items()
-        }
+        config_factors = {}
+        for config, config_samples in by_config.items():
+            config_factors[config] = median(speed / rates[gpu] for gpu, speed in config_samples)
+        for gpu, gpu_samples in by_gpu.items():
+            rates[gpu] = median(speed / config_factors[config] for config, speed in gpu_samples)
     return rates
 
 
 def target_jobs_per_node(state: State, needs: Needs) -> dict[str, int]:
     """Return how many self-play jobs with these resource needs each node should run if it has no other work."""
     max_jobs = max_jobs_per_gpu(state)
-    return {
-        peer.peer: job_count
-        for peer in state.peers.values()
-        if (job_count := node_target_jobs(state, peer, needs, max_jobs))
-    }
+    targets = {}
+    for peer in state.peers.values():
+        job_count = node_target_jobs(state, peer, needs, max_jobs)
+        if job_count:
+            targets[peer.peer] = job_count
+    return targets
 
 
 def node_target_jobs(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
@@ -125,17 +129,21 @@ def node_target_jobs(state: State, peer: Peer, needs: Needs, max_jobs: Callable[
     if needs.ram_bytes:
         bounds.append(facts.ram_bytes // needs.ram_bytes)
     if needs.gpus:
-        free = set(free_gpus(peer, "selfplay", needs, (), limits))
-        cards = (gpu for gpu in facts.gpus if gpu.uuid in free)
-        bounds.append(
-            sum(_jobs_fitting_gpu(gpu, needs, min(max_jobs(gpu.name), limits.jobs_per_gpu)) for gpu in cards)
-            // needs.gpus
-        )
+        free_uuids = set(free_gpus(peer, "selfplay", needs, (), limits))
+        gpu_slots = 0
+        for gpu in facts.gpus:
+            if gpu.uuid in free_uuids:
+                job_limit = min(max_jobs(gpu.name), limits.jobs_per_gpu)
+                gpu_slots += _count_jobs_fitting_gpu(gpu, needs, job_limit)
+        bounds.append(gpu_slots // needs.gpus)
     elif needs.cpu_slots:
         bounds.append(facts.cpu_slots // needs.cpu_slots)
     return min(bounds)
 
 
-def _jobs_fitting_gpu(gpu: Gpu, needs: Needs, max_jobs: int) -> int:
+def _count_jobs_fitting_gpu(gpu: Gpu, needs: Needs, max_jobs: int) -> int:
     """Return how many jobs fit on one GPU. A job that reserves no GPU memory needs the GPU exclusively."""
-    return min(max_jobs, (gpu.memory_bytes - gpu.foreign_bytes) // needs.vram_bytes) if needs.vram_bytes else 1
+    if not needs.vram_bytes:
+        return 1
+    usable_bytes = gpu.memory_bytes - gpu.foreign_bytes
+    return min(max_jobs, usable_bytes // needs.vram_bytes)

@@ -14,7 +14,7 @@ them again and again, so a gang that has waited too long gets its reservation be
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from itertools import islice
 from typing import NamedTuple
@@ -25,6 +25,7 @@ from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, placeholder_job
 from statemachine.feature_levels import GANGS
+from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
@@ -72,7 +73,7 @@ def reserve_training(
     """
     reservations = _reserve_starving_gangs(state, offers, balance)
     served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
-    unserved = cache(partial(availability.is_artifact_unavailable, state))
+    is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, config, group in state.index.groups():
         if work_type not in WHOLE_GPU_TYPES or (work_type, config) in served_queues:
@@ -80,23 +81,19 @@ def reserve_training(
         # The first item may be blocked for another reason, and must not block the items behind it.
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
-            needs, missing_programs = (
-                state.resource_needs(item.spec),
-                programs_missing_on_nodes(state, item.spec.template, item.spec.config),
-            )
+            needs = state.resource_needs(item.spec)
+            missing_programs = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
-            if (
-                balance.is_over(work_type, on_gpu=needs.gpus > 0)
-                and result_blocked_by(state, item) is not BlockedResult.MODEL
-            ):
+            is_over_share = balance.is_work_type_over_share(work_type, on_gpu=needs.gpus > 0)
+            if is_over_share and result_blocked_by(state, item) is not BlockedResult.MODEL:
                 continue
-            if item_obstacle(item, state.now_ms, state.work.get, state.index.live) or input_obstacle(item, unserved):
+            if not _is_ready_to_run(state, item, is_unavailable):
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waits = not is_training_overdue(state, item) and state.timing.yield_after_ms > 0
             demand = ReservationDemand(work_type, needs, waits, missing_programs)
-            allocation = best_reservation(state, offers, demand, item)
+            allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
                 unmet.add((needs, missing_programs))
                 continue
@@ -106,10 +103,20 @@ def reserve_training(
     return reservations
 
 
-def best_reservation(
+def _is_ready_to_run(state: State, item: Work, is_artifact_unavailable: Callable[[str], bool]) -> bool:
+    """Return whether a work item waits for nothing but a node."""
+    if item_obstacle(item, state.now_ms, state.work.get, state.index.live):
+        return False
+    return not input_obstacle(item, is_artifact_unavailable)
+
+
+def find_best_reservation(
     state: State, offers: OfferCache[ReservationDemand], demand: ReservationDemand, item: Work
 ) -> Allocation | None:
-    """Return the resources that a work item takes or reserves. A gang that must wait becomes its network's only one."""
+    """Return the resources that a work item takes or reserves.
+
+    If a gang must wait for running jobs, no other gang gets a reservation on its network in this pass.
+    """
     if demand.needs.nodes == 1:
         return offers.best(state, demand, item)
     allocation = gang_selection.best_gang(state, offers, demand, item)
@@ -126,7 +133,8 @@ def _plan_reservation(
         # A gang may wait for hours. Its awaited jobs stay in the plan, so that their resources do not appear free.
         displaced = set() if allocation.gang else {job.job for job in part.jobs}
         planned = placeholder_job(state, item, node, part.gpus)
-        offers.plan(node, [*(job for job in offers.jobs(node) if job.job not in displaced), planned])
+        remaining_jobs = [job for job in offers.jobs(node) if job.job not in displaced]
+        offers.set_planned_jobs(node, [*remaining_jobs, planned])
         balance.add(planned)
 
 
@@ -137,22 +145,25 @@ def _reserve_starving_gangs(
     reservations: list[tuple[Work, Allocation]] = []
     exclusive_queues: set[tuple[str, str]] = set()
     unmet: set[ReservationDemand] = set()
-    unserved = partial(availability.is_artifact_unavailable, state)
-    for item in sorted(_starving_gangs(state), key=lambda item: item.seq):
-        spec, needs = item.spec, state.resource_needs(item.spec)
-        is_training = spec.work_type in WHOLE_GPU_TYPES
-        lacked = programs_missing_on_nodes(state, spec.template, spec.config)
-        demand = ReservationDemand(spec.work_type, needs, waits=False, lacked=lacked, preempts=False)
+    is_unavailable = partial(availability.is_artifact_unavailable, state)
+    for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
+        spec = item.spec
+        needs = state.resource_needs(spec)
+        missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
+        demand = ReservationDemand(spec.work_type, needs, waits=False, lacked=missing_programs, preempts=False)
         if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
-        is_over_share = balance.is_queue_over(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
+        is_over_share = balance.is_queue_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
         if is_over_share and result_blocked_by(state, item) is not BlockedResult.MODEL:
             continue
-        if item_obstacle(item, state.now_ms, state.work.get, state.index.live) or input_obstacle(item, unserved):
+        if not _is_ready_to_run(state, item, is_unavailable):
             continue
-        allocation = best_reservation(state, offers, demand._replace(preempts=True), item) if is_training else None
-        allocation = allocation or best_reservation(state, offers, demand, item)
+        allocation = None
+        if spec.work_type in WHOLE_GPU_TYPES:
+            allocation = find_best_reservation(state, offers, demand._replace(preempts=True), item)
+        if allocation is None:
+            allocation = find_best_reservation(state, offers, demand, item)
         if allocation is None:
             unmet.add(demand)
             continue
@@ -163,13 +174,12 @@ def _reserve_starving_gangs(
     return reservations
 
 
-def _starving_gangs(state: State) -> Iterator[Work]:
+def _iter_starving_gangs(state: State) -> Iterator[Work]:
     """Yield the pending gangs that have waited too long. Queues without a gang are not scanned."""
     if not state.cluster.supports(GANGS):
         return
     for _, _, group in state.index.groups():
-        requests = islice(group.asks, MAX_EXAMINED)
-        if not any((needs or state.needs_of_template(template)).nodes > 1 for template, needs in requests):
+        if not _has_gang_item(state, group):
             continue
         for _, _, name in islice(group.queue, MAX_EXAMINED):
             item = state.work[name]
@@ -178,49 +188,75 @@ def _starving_gangs(state: State) -> Iterator[Work]:
                 yield item
 
 
+def _has_gang_item(state: State, group: WorkGroup) -> bool:
+    for template, item_needs in islice(group.asks, MAX_EXAMINED):
+        needs = item_needs or state.needs_of_template(template)
+        if needs.nodes > 1:
+            return True
+    return False
+
+
 def is_training_overdue(state: State, item: Work) -> bool:
     """Return whether a training item has waited longer than `timing.yield_after_ms`. A setting of 0 disables this."""
     max_wait_ms = state.timing.yield_after_ms
-    since = max(item.created_at_ms, item.ready_at_ms)
-    return bool(max_wait_ms) and item.spec.work_type in WHOLE_GPU_TYPES and state.now_ms - since >= max_wait_ms
+    if not max_wait_ms or item.spec.work_type not in WHOLE_GPU_TYPES:
+        return False
+    waiting_since_ms = max(item.created_at_ms, item.ready_at_ms)
+    return state.now_ms - waiting_since_ms >= max_wait_ms
 
 
 def needs_more_resources(state: State, large: Work, small: Work) -> bool:
     """Return whether `large` needs more of a shared resource than `small` does, and so could starve behind it."""
-    a, b = state.resource_needs(large.spec), state.resource_needs(small.spec)
-    if a.nodes > b.nodes and bool(a.gpus) == bool(b.gpus):
+    large_needs = state.resource_needs(large.spec)
+    small_needs = state.resource_needs(small.spec)
+    if large_needs.nodes > small_needs.nodes and bool(large_needs.gpus) == bool(small_needs.gpus):
         return True
-    if 0 < b.ram_bytes < a.ram_bytes or 0 < b.disk_bytes < a.disk_bytes:
+    if 0 < small_needs.ram_bytes < large_needs.ram_bytes:
         return True
-    if not a.gpus or not b.gpus:
-        # GPU jobs do not use CPU slots.
-        return a.gpus == b.gpus and 0 < b.cpu_slots < a.cpu_slots
-    more_vram = needs_whole_gpu(large.spec.work_type, a) or a.vram_bytes > b.vram_bytes
-    return a.gpus > b.gpus or (more_vram and not needs_whole_gpu(small.spec.work_type, b))
+    if 0 < small_needs.disk_bytes < large_needs.disk_bytes:
+        return True
+    if not large_needs.gpus and not small_needs.gpus:
+        return 0 < small_needs.cpu_slots < large_needs.cpu_slots
+    if not large_needs.gpus or not small_needs.gpus:
+        # GPU jobs do not use CPU slots, so a GPU job and a CPU job do not compete.
+        return False
+    if large_needs.gpus > small_needs.gpus:
+        return True
+    if needs_whole_gpu(small.spec.work_type, small_needs):
+        return False
+    return needs_whole_gpu(large.spec.work_type, large_needs) or large_needs.vram_bytes > small_needs.vram_bytes
 
 
 def reservation_offer(
     state: State, demand: ReservationDemand, peer: Peer, node_jobs: Sequence[Job]
 ) -> NodeOffer | None:
     """Return a node's best GPUs and the jobs that must finish first, or None if the item would still not fit."""
-    # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
-    is_displaceable = is_preemptible if demand.preempts else lambda job: bool(job.job)
-    displaceable = [job for job in node_jobs if is_displaceable(job)]
-    remaining = [job for job in node_jobs if not is_displaceable(job)]
+    displaceable = []
+    remaining = []
+    for job in node_jobs:
+        # Placeholder jobs have no job ID. They hold resources that this pass has already assigned.
+        is_displaceable = is_preemptible(job) if demand.preempts else bool(job.job)
+        if is_displaceable:
+            displaceable.append(job)
+        else:
+            remaining.append(job)
     if placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.lacked) is not None:
         return None
-    free = placeable_gpus(peer, demand.work_type, demand.needs, remaining, state.limits) if demand.needs.gpus else []
-    offer = _preempting_offer if demand.preempts else _offer_after_jobs_finish
-    return offer(state, demand, peer, node_jobs, displaceable, free)
+    free_gpus = []
+    if demand.needs.gpus:
+        free_gpus = placeable_gpus(peer, demand.work_type, demand.needs, remaining, state.limits)
+    if demand.preempts:
+        return _compute_offer_with_preemption(state, demand, peer, node_jobs, displaceable, free_gpus)
+    return _compute_offer_after_jobs_finish(state, demand, peer, node_jobs, displaceable, free_gpus)
 
 
-def _offer_after_jobs_finish(
+def _compute_offer_after_jobs_finish(
     state: State,
     demand: ReservationDemand,
     peer: Peer,
     node_jobs: Sequence[Job],
     displaceable: list[Job],
-    free: list[str],
+    free_gpus: list[str],
 ) -> NodeOffer | None:
     """Choose the jobs that a large work item waits for, oldest first. Return None if it need not wait for any job.
 
@@ -234,34 +270,42 @@ def _offer_after_jobs_finish(
         displaceable, key=lambda job: (job.desired is Desired.RUN, job.work_type in WHOLE_GPU_TYPES, job.fence)
     )
 
-    def cost(jobs: Sequence[Job]) -> tuple[int, ...]:
+    def compute_waiting_cost(jobs: Sequence[Job]) -> tuple[int, ...]:
         training_count = sum(job.work_type in WHOLE_GPU_TYPES for job in jobs)
-        return training_count, len(jobs), max((job.fence for job in jobs), default=0)
+        newest_fence = max((job.fence for job in jobs), default=0)
+        return training_count, len(jobs), newest_fence
 
-    def without(jobs: Sequence[Job]) -> list[Job]:
-        names = {job.job for job in jobs}
-        return [job for job in node_jobs if job.job not in names]
+    def list_remaining_jobs(finished_jobs: Iterable[Job]) -> list[Job]:
+        finished_names = {job.job for job in finished_jobs}
+        return [job for job in node_jobs if job.job not in finished_names]
 
-    def blocking(uuid: str) -> list[Job]:
-        sharers = [job for job in displaceable if uuid in job.gpus]
-        prefixes = (sharers[:count] for count in range(len(sharers)))
-        sufficient = (
-            jobs for jobs in prefixes if uuid in placeable_gpus(peer, work_type, needs, without(jobs), limits)
-        )
-        return next(sufficient, sharers)
+    def list_jobs_blocking_gpu(uuid: str) -> list[Job]:
+        gpu_jobs = [job for job in displaceable if uuid in job.gpus]
+        for count in range(len(gpu_jobs)):
+            remaining_jobs = list_remaining_jobs(gpu_jobs[:count])
+            if uuid in placeable_gpus(peer, work_type, needs, remaining_jobs, limits):
+                return gpu_jobs[:count]
+        return gpu_jobs
 
-    on_gpu = {uuid: blocking(uuid) for uuid in free}
-    gpus = tuple(sorted(free, key=lambda uuid: (cost(on_gpu[uuid]), uuid))[: needs.gpus])
-    awaited_jobs = {job.job: job for uuid in gpus for job in on_gpu[uuid]}
-    while obstacle := placement_obstacle(peer, work_type, needs, without([*awaited_jobs.values()]), limits):
-        remaining = [job for job in displaceable if job.job not in awaited_jobs]
-        job = next((job for job in remaining if _job_uses_resource(job, obstacle.code)), remaining[0])
-        awaited_jobs[job.job] = job
+    blocking_jobs = {uuid: list_jobs_blocking_gpu(uuid) for uuid in free_gpus}
+    best_first = sorted(free_gpus, key=lambda uuid: (compute_waiting_cost(blocking_jobs[uuid]), uuid))
+    gpus = tuple(best_first[: needs.gpus])
+    awaited_jobs: dict[str, Job] = {}
+    for uuid in gpus:
+        for job in blocking_jobs[uuid]:
+            awaited_jobs[job.job] = job
+    while obstacle := placement_obstacle(peer, work_type, needs, list_remaining_jobs(awaited_jobs.values()), limits):
+        candidates = [job for job in displaceable if job.job not in awaited_jobs]
+        resource_users = (job for job in candidates if _job_uses_resource(job, obstacle.code))
+        next_job = next(resource_users, candidates[0])
+        awaited_jobs[next_job.job] = next_job
+
     jobs = tuple(awaited_jobs.values())
-    power = node_gpu_ratings(peer)
     if not jobs and needs.nodes == 1:
         return None
-    return NodeOffer(gpus, jobs, (*cost(jobs), -sum(power[uuid] for uuid in gpus)))
+    power = node_gpu_ratings(peer)
+    total_power = sum(power[uuid] for uuid in gpus)
+    return NodeOffer(gpus, jobs, (*compute_waiting_cost(jobs), -total_power))
 
 
 def _job_uses_resource(job: Job, resource: str) -> bool:
@@ -271,42 +315,49 @@ def _job_uses_resource(job: Job, resource: str) -> bool:
     return amounts.get(resource, 1) > 0
 
 
-def _preempting_offer(
+def _compute_offer_with_preemption(
     state: State,
     demand: ReservationDemand,
     peer: Peer,
     node_jobs: Sequence[Job],
     preemptible: list[Job],
-    free: list[str],
+    free_gpus: list[str],
 ) -> NodeOffer | None:
-    """Choose the strongest of the `free` GPUs for a training job, and the self-play jobs that must finish first."""
-    work_type, needs, waits, limits = demand.work_type, demand.needs, demand.waits, state.limits
+    """Choose the strongest of the `free_gpus` for a training job, and the self-play jobs that must finish first."""
+    work_type, needs, limits = demand.work_type, demand.needs, state.limits
     power = node_gpu_ratings(peer)
 
-    def cost(power: int, jobs: Sequence[Job]) -> tuple[int, ...]:
+    def compute_cost(gpu_power: int, jobs: Sequence[Job]) -> tuple[int, ...]:
         """Rank by GPU power, in buckets of a factor of 2, then by the jobs that must finish, preferring older jobs.
 
         A training job that needs no GPU prefers a node without GPUs.
         """
-        stops = sum(job.desired is Desired.RUN for job in jobs)
-        newest = max((job.fence for job in jobs), default=0)
-        wasted = bool(peer.facts.gpus) and not needs.gpus
-        return not waits and stops > 0, -power.bit_length(), wasted, stops, newest, -power
+        stop_count = sum(job.desired is Desired.RUN for job in jobs)
+        delays_overdue_training = not demand.waits and stop_count > 0
+        power_bucket = gpu_power.bit_length()
+        wastes_gpus = bool(peer.facts.gpus) and not needs.gpus
+        newest_fence = max((job.fence for job in jobs), default=0)
+        return delays_overdue_training, -power_bucket, wastes_gpus, stop_count, newest_fence, -gpu_power
 
-    on_gpu = {uuid: [job for job in preemptible if uuid in job.gpus] for uuid in free}
-    gpus = tuple(sorted(free, key=lambda uuid: (cost(power[uuid], on_gpu[uuid]), uuid))[: needs.gpus])
+    gpu_costs = {}
+    for uuid in free_gpus:
+        gpu_jobs = [job for job in preemptible if uuid in job.gpus]
+        gpu_costs[uuid] = compute_cost(power[uuid], gpu_jobs)
+    best_first = sorted(free_gpus, key=lambda uuid: (gpu_costs[uuid], uuid))
+    gpus = tuple(best_first[: needs.gpus])
     displaced = [job for job in preemptible if set(gpus) & set(job.gpus)]
+
     # If CPU slots or RAM are also short, displace jobs that are already stopping, then the newest, which lose the least
     # work.
-    remaining = sorted(
-        (job for job in preemptible if job not in displaced), key=lambda job: (job.desired is Desired.RUN, -job.fence)
-    )
-    while (
-        placement_obstacle(peer, work_type, needs, [job for job in node_jobs if job not in displaced], limits)
-        is not None
-    ):
-        displaced.append(remaining.pop(0))
-    return NodeOffer(gpus, tuple(displaced), cost(sum(power[uuid] for uuid in gpus), displaced))
+    candidates = [job for job in preemptible if job not in displaced]
+    candidates.sort(key=lambda job: (job.desired is Desired.RUN, -job.fence))
+    while True:
+        remaining_jobs = [job for job in node_jobs if job not in displaced]
+        if placement_obstacle(peer, work_type, needs, remaining_jobs, limits) is None:
+            break
+        displaced.append(candidates.pop(0))
+    total_power = sum(power[uuid] for uuid in gpus)
+    return NodeOffer(gpus, tuple(displaced), compute_cost(total_power, displaced))
 
 
 def is_preemptible(job: Job) -> bool:
