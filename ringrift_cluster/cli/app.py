@@ -17,7 +17,8 @@ import click
 
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster import __version__
-from ringrift_cluster.cli.core.command import AliasedOption, Command, Group
+from ringrift_cluster.cli.core.command import Command, Group
+from ringrift_cluster.cli.core.parameters import AliasedOption
 from ringrift_cluster.compat import cli_names
 
 #: For each `--help` heading, maps command names to (summary, module in `commands`, attribute in that module).

@@ -10,8 +10,9 @@ from msgspec import UNSET, UnsetType
 from executors.text import numbers
 from ringrift_cluster.cli.commands.downloads import get_test_games
 from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.sprt import (

@@ -21,7 +21,6 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
@@ -31,6 +30,7 @@ from ringrift_cluster.cli.core.context import (
     describe_file_error,
     fail,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
     EXIT_NOT_FOUND,
@@ -21,6 +21,7 @@ from ringrift_cluster.cli.core.context import (
     parse_numeric_argument,
     warn_unknown_config,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import Quantity, format_count, shorten_digest
 from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -15,8 +15,9 @@ import click
 from msgspec import Struct
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.defaults import own_cluster

@@ -10,8 +10,8 @@ from typing import Annotated
 import click
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext, Reason
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliContext
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money

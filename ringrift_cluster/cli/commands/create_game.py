@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from executors.engines import openspiel_rules
 from ringrift_cluster.cli.commands.settings import By
 from ringrift_cluster.cli.core.checks import settled_feature_level
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config import openspiel_settings
 from statemachine.settings import codec as settings_codec

@@ -10,8 +10,8 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorReport
 
 #: Not 1, which means that the cluster refused the request.

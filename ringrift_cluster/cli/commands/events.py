@@ -9,9 +9,9 @@ from typing import Annotated
 
 import click
 
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import CliContext, OfConfig
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_duration, format_key_values, shorten_digest
 from ringrift_cluster.cli.render.output import emit_json, print_text
 from statemachine.schema.cluster import Event

@@ -20,7 +20,7 @@ from ringrift_cluster.cli.commands.downloads import get_games
 from ringrift_cluster.cli.commands.play import play
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_REFUSED,
@@ -31,6 +31,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
     warn_unknown_config,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound

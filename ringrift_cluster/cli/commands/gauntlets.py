@@ -5,9 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.id_prefixes import all_pages, expand_id_prefix
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_sprt_history
 from ringrift_cluster.cli.render.table import Cells

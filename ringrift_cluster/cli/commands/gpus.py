@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     CliContext,
     Node,
     Reason,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from datetime import date, datetime, time, timedelta
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import Quantity
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.history import DEFAULT_SERIES, History

@@ -10,8 +10,8 @@ from typing import Annotated
 
 import msgspec
 
-from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
+from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.projects.manifest_schema import project_file_schema

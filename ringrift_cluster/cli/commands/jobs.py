@@ -12,8 +12,9 @@ from typing import Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Limit, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import emit_json, print_log, print_text
 from ringrift_cluster.cli.render.table import Printable, Table

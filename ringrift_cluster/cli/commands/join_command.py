@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.config.members import SettingsError, is_loopback
 from ringrift_cluster.config.settings_loader import load_node_settings

@@ -15,8 +15,8 @@ from executors.tracking import tensorboard as event_files
 from executors.tracking.recorder import run_folder
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, Config, fail, warn_unknown_config
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses

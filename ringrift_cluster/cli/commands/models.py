@@ -14,7 +14,7 @@ from executors.storage import directory_archive
 from executors.storage.packed_tree import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import destination, is_stream
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
     EXIT_NOT_FOUND,
@@ -27,6 +27,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
     warn_unknown_config,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_renderer

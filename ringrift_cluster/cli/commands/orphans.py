@@ -19,8 +19,8 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     select_files_to_register,
     survey_orphans,
 )
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliContext, OfConfig, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_byte_size, format_count
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

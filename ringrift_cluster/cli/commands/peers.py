@@ -11,7 +11,7 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.gpus import gpus_app
 from ringrift_cluster.cli.commands.why import format_explanation
-from ringrift_cluster.cli.core.command import Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
     EXIT_REFUSED,
@@ -22,6 +22,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
 )
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.output import outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from executors.text.suggestions import known_names_hint
-from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.pipeline import PipelineStatus

@@ -10,8 +10,8 @@ import msgspec
 
 from executors.engines import positions
 from executors.engines.protocol import Turn
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import CliContext, Config
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played

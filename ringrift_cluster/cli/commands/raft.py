@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.backup import Tls, describe_restored_cluster, initial_voter_info, parse_first_voter
-from ringrift_cluster.cli.core.command import Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
@@ -17,6 +17,7 @@ from ringrift_cluster.cli.core.context import (
     describe_file_error,
     fail,
 )
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.raft.errors import RaftError

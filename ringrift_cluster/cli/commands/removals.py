@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import CliContext, Config, Reason
+from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.protocol.base import Outcome
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, warn_unknown_config
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
 from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Cells, Printable, Table

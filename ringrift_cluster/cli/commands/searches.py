@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
@@ -22,6 +22,7 @@ from ringrift_cluster.cli.core.context import (
     parse_numeric_argument,
     read_text_argument,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.decoding import convert_string_values, normalize_json

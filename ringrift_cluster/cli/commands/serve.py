@@ -10,8 +10,8 @@ from typing import Annotated, Any, get_args
 from click.exceptions import Exit
 from pydantic import SecretStr
 
-from ringrift_cluster.cli.core.command import Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Network, Role, Settings

@@ -9,8 +9,9 @@ import msgspec
 
 from executors.text import files as text_files
 from ringrift_cluster.cli.core.checks import settled_feature_level
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, name_and_value, read_text_argument
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound

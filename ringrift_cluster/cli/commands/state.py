@@ -8,8 +8,9 @@ from typing import Annotated, Any
 
 import msgspec
 
-from ringrift_cluster.cli.core.command import Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliContext, describe_file_error, fail
+from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.output import emit_json
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client.operations.cluster import Dump

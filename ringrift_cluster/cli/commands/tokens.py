@@ -12,8 +12,9 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable

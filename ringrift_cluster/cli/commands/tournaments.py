@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfig, Reason
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
 from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer

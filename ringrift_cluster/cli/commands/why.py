@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, CliContext, fail, similar_names_hint
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
+from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound

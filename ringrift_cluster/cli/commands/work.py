@@ -15,7 +15,7 @@ from ringrift_cluster.cli.commands.downloads import format_outputs, get_outputs
 from ringrift_cluster.cli.commands.jobs import jobs_table
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
@@ -30,6 +30,7 @@ from ringrift_cluster.cli.core.context import (
     read_text_argument,
     warn_unknown_filter,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values, format_time_ago, shorten_digest
 from ringrift_cluster.cli.render.lineage import provenance_lines
 from ringrift_cluster.cli.render.output import outcome_renderer

@@ -6,18 +6,15 @@ import gc
 import inspect
 from collections.abc import Callable
 from contextlib import ExitStack
-from copy import copy
 from dataclasses import is_dataclass
-from enum import Enum
-from functools import cached_property, partial
-from pathlib import Path
-from types import NoneType
-from typing import Annotated, Any, TypeVar, get_args, get_origin
+from functools import cached_property
+from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
 from executors.text.suggestions import find_similar_names
+from ringrift_cluster.cli.core.parameters import Argument, build_click_parameter
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -25,73 +22,6 @@ F = TypeVar("F", bound=Callable[..., Any])
 WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "cost", "history", "channels"}
 #: Commands whose `--config` option can also be given as the last positional argument.
 CONFIG_LAST = {"list", "add", "start"}
-
-
-class AliasedOption(click.Option):
-    """An option with additional spellings that the help does not show."""
-
-    aliases: tuple[str, ...] = ()
-
-    def add_alias(self, alias: str) -> None:
-        if alias not in self.opts:
-            self.opts.append(alias)
-            self.aliases += (alias,)
-
-    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        visible = copy(self)
-        visible.opts = [flag for flag in self.opts if flag not in self.aliases]
-        return click.Option.get_help_record(visible, ctx)
-
-
-class Argument:
-    """Metadata of a positional argument that its type annotation cannot express.
-
-    `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
-    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `more` is passed to click.
-    """
-
-    made: Callable[..., click.Parameter] = click.Argument
-
-    def __init__(
-        self,
-        *flags: str,
-        min: float | None = None,
-        max: float | None = None,
-        parser: Callable[[str], Any] | None = None,
-        names: str = "",
-        ids: str = "",
-        **more: Any,
-    ) -> None:
-        self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
-        self.ids = ids
-        if names:
-            more["shell_complete"] = partial(_complete, names)
-
-    def named(self, name: str, kind: Any) -> list[str]:
-        """Return the click declarations for the function parameter `name`."""
-        return [name]
-
-
-def _complete(names: str, context: click.Context, param: click.Parameter, prefix: str) -> list[Any]:
-    """Complete a resource name with the function that the application stores in the context."""
-    return list(context.obj(names, context.params, prefix))
-
-
-class Option(Argument):
-    """Metadata of an option. If no flags are given, the flag is derived from the parameter name."""
-
-    made = AliasedOption
-
-    def named(self, name: str, kind: Any) -> list[str]:
-        flag = f"--{name.strip('_').replace('_', '-')}"
-        return [name, *(self.flags or [f"{flag}/--no-{flag[2:]}" if kind is bool else flag])]
-
-
-class EnumChoice(click.Choice[Any]):
-    """A choice among the values of an enum. By default, click accepts the member names instead."""
-
-    def normalize_choice(self, choice: Any, ctx: click.Context | None) -> str:
-        return super().normalize_choice(choice.value if isinstance(choice, Enum) else choice, ctx)
 
 
 class Command(click.Command):
@@ -136,7 +66,7 @@ class Command(click.Command):
         ]
         for kind in self._dataclass_parameters.values():
             parameters += inspect.signature(kind, eval_str=True).parameters.values()
-        params = [_build_click_parameter(parameter) for parameter in parameters]
+        params = [build_click_parameter(parameter) for parameter in parameters]
         params += self._other_config_form(params)
         if self._watchable and self._dataclass_parameters:
             help_text = "Refresh every 2 seconds until interrupted."
@@ -262,45 +192,3 @@ class Group(click.Group):
             for name, command in self.commands.items()
             if not command.hidden
         ]
-
-
-def _build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
-    kind, declaration = (
-        get_args(parameter.annotation)
-        if get_origin(parameter.annotation) is Annotated
-        else (parameter.annotation, Option())
-    )
-    kinds = [part for part in get_args(kind) if part is not NoneType]
-    if NoneType in get_args(kind):
-        (kind,) = kinds
-    click_options = dict(declaration.more)
-    is_list = get_origin(kind) is list
-    if is_list:
-        (kind,) = get_args(kind)
-        click_options |= {"nargs": -1} if declaration.made is click.Argument else {"multiple": True}
-        # click passes an empty tuple for an omitted parameter.
-        click_options["callback"] = lambda context, param, values: list(values) or parameter.default
-    if parameter.default is inspect.Parameter.empty:
-        click_options["required"] = True
-    else:
-        click_options["default"] = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
-    if declaration.made is AliasedOption:
-        click_options.setdefault("show_default", kind is not bool and parameter.default not in (None, "", 0))
-        click_options.setdefault("show_envvar", True)
-        click_options["is_flag"] = kind is bool
-    click_parameter: click.Parameter = declaration.made(
-        declaration.named(parameter.name, kind),
-        type=declaration.parser or _click_parameter_type(kind, declaration),
-        **click_options,
-    )
-    return click_parameter
-
-
-def _click_parameter_type(kind: Any, declaration: Argument) -> Any:
-    if kind is Path:
-        return click.Path(path_type=Path)
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return EnumChoice(kind, case_sensitive=False)
-    if (declaration.min, declaration.max) != (None, None):
-        return (click.IntRange if kind is int else click.FloatRange)(declaration.min, declaration.max)  # type: ignore[arg-type]
-    return kind

@@ -20,7 +20,7 @@ from click.exceptions import Exit
 from msgspec import Struct
 
 from executors.text.suggestions import known_names_hint, similar_ids_hint
-from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, OutcomeUnknown, Unavailable, Unreachable

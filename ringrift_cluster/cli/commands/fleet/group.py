@@ -25,7 +25,7 @@ from ringrift_cluster.cli.commands.fleet.options import (
     SettingFiles,
 )
 from ringrift_cluster.cli.commands.fleet.saved_inventory import fetch_inventory, save_inventory
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_REFUSED,
@@ -36,6 +36,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
     file_error,
 )
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client

@@ -16,8 +16,8 @@ from ringrift_cluster.cli.commands.fleet.options import (
     NodeSettings,
     Python,
 )
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, BackupToRead, CliContext, Json, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 
 if TYPE_CHECKING:
     from ringrift_cluster.cli.commands.fleet.machines import Machines

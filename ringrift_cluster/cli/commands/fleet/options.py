@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.core.parameters import Option
 
 Parallel = Annotated[
     int, Option("--max-parallel", help="Maximum number of machines to process at once.", min=1, max=100)

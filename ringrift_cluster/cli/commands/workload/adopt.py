@@ -21,8 +21,8 @@ from ringrift_cluster.cli.commands.workload.adoption_trials import TrialGroup, r
 from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import settled_feature_level
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
 from ringrift_cluster.projects import capabilities as abilities

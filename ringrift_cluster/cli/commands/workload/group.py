@@ -19,7 +19,7 @@ from ringrift_cluster.cli.commands.init import schema
 from ringrift_cluster.cli.commands.workload.adopt import adopt
 from ringrift_cluster.cli.commands.workload.update import update
 from ringrift_cluster.cli.commands.workload.versions import use, versions
-from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_USAGE,
@@ -30,6 +30,7 @@ from ringrift_cluster.cli.core.context import (
     read_text_argument,
 )
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values
 from ringrift_cluster.cli.render.output import emit, emit_json, print_text
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, adopt
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.projects import code_versions, setting_changes

@@ -9,8 +9,8 @@ from typing import Annotated
 
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, fail
+from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_time_ago
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
