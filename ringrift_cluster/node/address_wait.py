@@ -14,6 +14,7 @@ import signal
 import socket
 import sys
 
+from executors.storage.durable_files import write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
 
@@ -51,10 +52,7 @@ def record_bind_result(config: NodeConfig, *, worked: bool) -> None:
         if not worked:
             path.touch(0o600)
         elif not has_bound_address_before(config, has_run=False):
-            temporary_path = path.with_suffix(".new")
-            temporary_path.touch(0o600)
-            temporary_path.write_bytes(config.bind.encode(errors="replace"))
-            temporary_path.replace(path)
+            write_atomically(path, config.bind.encode(errors="replace"), mode=0o600)
 
 
 async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bool) -> bool:
