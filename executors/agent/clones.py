@@ -30,20 +30,19 @@ class AgentRefused(Exception):  # noqa: N818
 async def wait_for_predecessor(context: AgentContext) -> None:
     """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat."""
 
-    def registered(state: State) -> tuple[Peer | None, int]:
+    def read_peer_and_heartbeat_interval(state: State) -> tuple[Peer | None, int]:
         return state.peers.get(context.peer), state.timing.heartbeat_ms
 
     first_heartbeat_ms = None
     while True:
         try:
             # A local read could mistake the replay of old heartbeats for new ones.
-            predecessor, heartbeat_ms = (
-                await context.replica.read(registered, consistency=Consistency.LINEARIZABLE)
-            ).value
+            result = await context.replica.read(read_peer_and_heartbeat_interval, consistency=Consistency.LINEARIZABLE)
         except ReplicaError as error:
             log.info("event=join_waits peer=%s retry_s=%.1f error=%s", context.peer, POLL_S, error)
             await asyncio.sleep(POLL_S)
             continue
+        predecessor, heartbeat_ms = result.value
         if predecessor is None or predecessor.status is not PeerStatus.ALIVE:
             return
         if first_heartbeat_ms is None:
@@ -69,7 +68,7 @@ async def check_data_directory(context: AgentContext) -> None:
     processes as its own.
     """
     record = context.data_dir / LOCATION_FILE
-    recorded, actual = await context.run_in_disk_pool(_recorded_and_actual_locations, record)
+    recorded, actual = await context.run_in_disk_pool(_read_recorded_and_actual_locations, record)
     if recorded == actual:
         return
     if recorded or context.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
@@ -77,7 +76,8 @@ async def check_data_directory(context: AgentContext) -> None:
     await context.run_in_disk_pool(record.write_bytes, actual)
 
 
-def _recorded_and_actual_locations(record: Path) -> tuple[bytes, bytes]:
+def _read_recorded_and_actual_locations(record: Path) -> tuple[bytes, bytes]:
     """Return the recorded location of the data directory (empty if there is none) and the actual one."""
     status = record.parent.stat()
-    return record.read_bytes() if record.exists() else b"", f"{status.st_dev}:{status.st_ino}\n".encode()
+    recorded = record.read_bytes() if record.exists() else b""
+    return recorded, f"{status.st_dev}:{status.st_ino}\n".encode()

@@ -79,7 +79,9 @@ class HeartbeatSender:
 
     def tell(self, facts: PeerFacts, programs: dict[str, str] | None = None) -> None:
         """Update the node facts, and trigger an early heartbeat if they have changed."""
-        self.facts, self.programs = facts, self.programs if programs is None else programs
+        self.facts = facts
+        if programs is not None:
+            self.programs = programs
         if self.joined and (facts, self.programs) != (self._facts_sent, self._programs_sent):
             self._wakeup.set()
 
@@ -134,14 +136,15 @@ class HeartbeatSender:
                 woken_s, retry_s = context.clock.boot_s(), 1.0
                 continue  # The SSH host is unreachable, so do not report it as alive.
             progress_runners = await run_in_thread_pool(
-                self._thread, self._runners_with_due_progress, self._renewable()
+                self._thread, self._find_runners_with_progress_to_send, self._renewable()
             )
             woken_s = context.clock.boot_s()
             last_sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
             has_changes = bool(progress_runners) or (self.facts, self.load, self.programs, self.idle_gpus) != last_sent
             if not has_changes and not retry_s and woken_s - context.last_heartbeat_s < interval_s * DUE_FRACTION:
                 continue
-            retry_s = 0.0 if await self._send_heartbeat_once(progress_runners, woken_s) else min(interval_s / 4, 2.0)
+            is_acknowledged = await self._send_heartbeat_once(progress_runners, woken_s)
+            retry_s = 0.0 if is_acknowledged else min(interval_s / 4, 2.0)
 
     async def _sleep_until(self, at_s: float) -> None:
         self._wakeup.clear()
@@ -159,7 +162,7 @@ class HeartbeatSender:
         new_programs = programs if programs != self._programs_sent else None
         idle_gpus = self.idle_gpus
         new_idle_gpus = idle_gpus if idle_gpus != self._idle_gpus_sent else None
-        progress = tuple(_job_progress(a) for a in reported)
+        progress = tuple(_build_job_progress(runner) for runner in reported)
         beat = Beat(context.peer, self.incarnation, new_facts, progress, new_load, new_programs, new_idle_gpus)
         try:
             async with asyncio.timeout(context.options.request_timeout_s):
@@ -183,12 +186,11 @@ class HeartbeatSender:
         await run_in_thread_pool(self._thread, self._renew_leases, self._renewable())
         return True
 
-    def _runners_with_due_progress(self, runners: list[JobRunner]) -> list[JobRunner]:
+    def _find_runners_with_progress_to_send(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
         now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE_FRACTION
-        return list(
-            islice((runner for runner in runners if runner.progress.is_due(now_s, every_s)), MAX_PROGRESS_PER_HEARTBEAT)
-        )
+        due_runners = (runner for runner in runners if runner.progress.is_due(now_s, every_s))
+        return list(islice(due_runners, MAX_PROGRESS_PER_HEARTBEAT))
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
@@ -196,6 +198,8 @@ class HeartbeatSender:
                 runner.renew(self._context.last_heartbeat_s + runner.job.lease_ms / 1000)
 
 
-def _job_progress(runner: JobRunner) -> JobProgress:
+def _build_job_progress(runner: JobRunner) -> JobProgress:
     totals = runner.progress.totals
-    return JobProgress(*runner.key, totals.counts if totals else {}, totals.total if totals else {})
+    if totals is None:
+        return JobProgress(*runner.key, {}, {})
+    return JobProgress(*runner.key, totals.counts, totals.total)

@@ -73,12 +73,12 @@ class ProgramFailureTracker:
 
     def record_fetch_failure(self, packed: ResolvedInput) -> None:
         """Record that a code version could not be fetched from any of its sources."""
-        self._failed_sources[packed.digest] = _archive_source_nodes(packed)
+        self._failed_sources[packed.digest] = _list_nodes_with_archive(packed)
 
     def retry_fetches(self, state: State) -> None:
         """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
         for digest, previous_sources in list(self._failed_sources.items()):
-            current_sources = self._failed_sources[digest] = _archive_source_nodes(
+            current_sources = self._failed_sources[digest] = _list_nodes_with_archive(
                 queries.resolve_input(state, "", digest)
             )
             if current_sources - previous_sources:
@@ -99,5 +99,5 @@ class ProgramFailureTracker:
                 self._program_failures.pop(name, None)
 
 
-def _archive_source_nodes(packed: ResolvedInput) -> set[str]:
+def _list_nodes_with_archive(packed: ResolvedInput) -> set[str]:
     return {node for node, _ in (*packed.holders, *packed.store_nodes)}

@@ -47,7 +47,7 @@ class ProbeRunner:
         folder = JobDir(self.data_dir, name, 0, work=name)
         try:
             async with asyncio.timeout(timeout_s) as timeout:
-                return await self._run(folder, script, timeout_s, env or {})
+                return await self._run_script_under_shim(folder, script, timeout_s, env or {})
         except ProbeError:
             raise
         except Exception as error:  # The purpose of a probe is to find unexpected failures.
@@ -59,7 +59,9 @@ class ProbeRunner:
                 await self.driver.clear(folder, checkpoint=name)
                 remove_tree(folder.path)
 
-    async def _run(self, folder: JobDir, script: str, timeout_s: float, env: Mapping[str, str]) -> str:
+    async def _run_script_under_shim(
+        self, folder: JobDir, script: str, timeout_s: float, env: Mapping[str, str]
+    ) -> str:
         program = self.driver.program_context(folder)
         template = Template(argv=(self.python or program.python, "-c", script))
         inherited = {name: value for name, value in program.environ.items() if not name.startswith("RINGRIFT_")}
@@ -100,21 +102,22 @@ def _read_probe_result(folder: Path) -> str:
     """Return the last line of a finished probe's output. Raises ProbeError if the probe failed."""
     record = shim_client.read_exit_record(folder)
     if record is None:
-        reason = _error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "no output"
+        reason = _find_last_error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "no output"
         raise ProbeError(f"the test job's shim exited without recording an exit status: {reason}")
     if record.error:
         raise ProbeError(record.error)
     if record.code or record.signal:
         ending = f"was killed by signal {record.signal}" if record.signal else f"exited with code {record.code}"
-        reason = _error_line(tail_file(folder, "stderr", MAX_OUTPUT_LINES))
-        raise ProbeError(f"the test job {ending}{f': {reason}' if reason else ''}")
-    return _last_line(tail_file(folder, "stdout", MAX_OUTPUT_LINES))
+        reason = _find_last_error_line(tail_file(folder, "stderr", MAX_OUTPUT_LINES))
+        detail = f": {reason}" if reason else ""
+        raise ProbeError(f"the test job {ending}{detail}")
+    return _extract_last_line(tail_file(folder, "stdout", MAX_OUTPUT_LINES))
 
 
-def _error_line(text: str) -> str:
+def _find_last_error_line(text: str) -> str:
     """Return the last line that mentions an error. After a fatal error, Python prints a thread dump below that line."""
-    return next((line for line in reversed(text.splitlines()) if "Error" in line), _last_line(text))
+    return next((line for line in reversed(text.splitlines()) if "Error" in line), _extract_last_line(text))
 
 
-def _last_line(text: str) -> str:
+def _extract_last_line(text: str) -> str:
     return text.strip().rpartition("\n")[2]

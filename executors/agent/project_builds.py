@@ -134,7 +134,7 @@ class ProjectBuildCache:
                 await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
                 try:
                     await run_in_thread_pool(self._disk, packed_tree.unpack, packed, folder / "tree")
-                    await self._build(folder, version, python)
+                    await self._run_build_command(folder, version, python)
                     self._ready[name] = await run_in_thread_pool(self._disk, _validate_and_mark_ready, folder, version)
                 except (BuildFailed, TreeArchiveError, OSError):
                     # Keep the build log until the next attempt.
@@ -144,7 +144,7 @@ class ProjectBuildCache:
         await run_in_thread_pool(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
-    async def _build(self, folder: Path, version: ProjectVersion, python: str) -> None:
+    async def _run_build_command(self, folder: Path, version: ProjectVersion, python: str) -> None:
         """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
         build_dir, clock = folder / "build", self._clock
         base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
@@ -170,9 +170,10 @@ class ProjectBuildCache:
         )
         exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
-            while not exit_task.done() and not (
-                abort_reason := await run_in_thread_pool(self._disk, self._abort_reason, deadline_s)
-            ):
+            while not exit_task.done():
+                abort_reason = await run_in_thread_pool(self._disk, self._find_abort_reason, deadline_s)
+                if abort_reason:
+                    break
                 await run_in_thread_pool(self._disk, shim_client.renew_lease, build_dir, clock.boot_s() + LEASE_S)
                 await asyncio.wait([exit_task], timeout=RENEW_S)
         finally:
@@ -188,10 +189,11 @@ class ProjectBuildCache:
             stderr = await run_in_thread_pool(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
             # The message is stored in the cluster state, which every reader can see.
             for name, value in sorted(secrets.items(), key=lambda entry: -len(entry[1])):
-                stderr = stderr.replace(value, f"${name}") if len(value) >= MIN_SECRET_CHARS else stderr
+                if len(value) >= MIN_SECRET_CHARS:
+                    stderr = stderr.replace(value, f"${name}")
             raise BuildFailed(stderr.strip() or "the build was killed")
 
-    def _abort_reason(self, deadline_s: float) -> str:
+    def _find_abort_reason(self, deadline_s: float) -> str:
         """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
         if self._clock.boot_s() >= deadline_s:
             return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
@@ -209,13 +211,18 @@ class ProjectBuildCache:
 
     async def delete_unused(self, unused_s: float = 0.0) -> int:
         """Delete the versions that no job has used for `unused_s` seconds, and return how many were deleted."""
-        to_delete, in_use, cutoff_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
-        for path in [*self._root.iterdir()] if self._root.exists() else []:
+        if not self._root.exists():
+            return 0
+        to_delete = []
+        in_use = self._in_use()
+        cutoff_s = self._clock.wall_ms() / 1000 - unused_s
+        for path in list(self._root.iterdir()):
             build = self._ready.get(path.name)
             if path.name in self._build_tasks or (build is not None and build.digest.startswith(tuple(in_use))):
                 continue
             with contextlib.suppress(OSError):
-                if (path / "ready" if build else path).stat().st_mtime <= cutoff_s:
+                last_use_marker = path / "ready" if build else path
+                if last_use_marker.stat().st_mtime <= cutoff_s:
                     # Rename immediately, so that a job that arrives during the deletion rebuilds the version.
                     to_delete.append(
                         path if path.suffix == DELETED_SUFFIX else path.rename(path.with_suffix(DELETED_SUFFIX))

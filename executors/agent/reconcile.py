@@ -131,21 +131,21 @@ def plan_job_actions(
     """
     assigned = {(job.job, job.fence): job for job in desired}
     local = {(job.job, job.fence): job for job in actual}
-    actions = [action for key, job in local.items() for action in _plan_local_job(job, assigned.get(key), now)]
+    actions: list[JobAction] = []
+    for key, job in local.items():
+        actions += _plan_actions_for_local_job(job, assigned.get(key), now)
     unfinished = [job for job in actual if job.phase not in (LocalJobPhase.ENDED, LocalJobPhase.REPORTED)]
     # The cluster may let jobs share a GPU, but a job that is finishing must free the GPU before another job starts.
     busy_gpus = set(capacity.unsettled_gpus)
     for key, job in local.items():
-        if key not in assigned or job.phase not in (
-            LocalJobPhase.PREPARING,
-            LocalJobPhase.RUNNING,
-            LocalJobPhase.WAITING,
-        ):
+        is_finishing = job.phase in (LocalJobPhase.STOPPING, LocalJobPhase.ENDED, LocalJobPhase.REPORTED)
+        if key not in assigned or is_finishing:
             busy_gpus.update(job.gpus)
     starts_left = 0 if capacity.wait else capacity.starts
-    for job in sorted((job for job in actual if job.phase is LocalJobPhase.WAITING), key=lambda job: job.due_s):
+    waiting_jobs = [job for job in actual if job.phase is LocalJobPhase.WAITING]
+    for job in sorted(waiting_jobs, key=lambda job: job.due_s):
         key = job.job, job.fence
-        if reason := _restart_blocked_reason(job, assigned.get(key), now, capacity):
+        if reason := _find_reason_against_restart(job, assigned.get(key), now, capacity):
             actions.append(JobAction(ActionKind.GIVE_UP, *key, reason))
         elif key in assigned and now >= job.due_s and starts_left > 0 and not busy_gpus & set(job.gpus):
             actions.append(
@@ -154,7 +154,8 @@ def plan_job_actions(
             starts_left -= 1
     free_slots = min(capacity.processes - len(unfinished), capacity.fresh)
     active_work_ids = {job.work for job in unfinished}
-    for new_job in sorted((job for key, job in assigned.items() if key not in local), key=lambda job: job.fence):
+    new_jobs = [job for key, job in assigned.items() if key not in local]
+    for new_job in sorted(new_jobs, key=lambda job: job.fence):
         key = new_job.job, new_job.fence
         should_stop = new_job.desired is Desired.STOP
         if new_job.actual is Actual.RUNNING:
@@ -182,34 +183,34 @@ def plan_job_actions(
     return actions
 
 
-def _plan_local_job(local: LocalJob, assigned: Job | None, now: float) -> list[JobAction]:
-    def act(kind: ActionKind, reason: str) -> list[JobAction]:
+def _plan_actions_for_local_job(local: LocalJob, assigned: Job | None, now: float) -> list[JobAction]:
+    def plan_action(kind: ActionKind, reason: str) -> list[JobAction]:
         return [JobAction(kind, local.job, local.fence, reason)]
 
     may_signal = not local.ordered_at_s or now > local.ordered_at_s + OVERDUE_S
     if assigned is None:
         if local.phase in (LocalJobPhase.RUNNING, LocalJobPhase.STOPPING) and may_signal:
-            return act(ActionKind.KILL, "the job is no longer assigned to this node under this fencing token")
+            return plan_action(ActionKind.KILL, "the job is no longer assigned to this node under this fencing token")
         if (
             local.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING, LocalJobPhase.ENDED)
             and not local.ordered_at_s
         ):
-            return act(ActionKind.FORGET, "the job is no longer assigned to this node under this fencing token")
+            return plan_action(ActionKind.FORGET, "the job is no longer assigned to this node under this fencing token")
         return []
     if local.phase is LocalJobPhase.STOPPING and now > local.stop_by_s + OVERDUE_S and may_signal:
-        return act(ActionKind.KILL, "the job did not stop within its grace period")
+        return plan_action(ActionKind.KILL, "the job did not stop within its grace period")
     should_stop = assigned.desired is Desired.STOP
     if should_stop and local.phase is LocalJobPhase.PREPARING and not local.ordered_at_s:
-        return act(ActionKind.RELEASE, assigned.reason or "stop requested before the job started")
+        return plan_action(ActionKind.RELEASE, assigned.reason or "stop requested before the job started")
     if should_stop and local.phase is LocalJobPhase.RUNNING:
-        return act(ActionKind.STOP, assigned.reason or "stop requested")
+        return plan_action(ActionKind.STOP, assigned.reason or "stop requested")
     timeout_s = assigned.timeout_ms / 1000
     if local.phase is LocalJobPhase.RUNNING and timeout_s and now - local.started_at_s >= timeout_s:
-        return act(ActionKind.STOP, f"the job reached its timeout of {timeout_s:g} s")
+        return plan_action(ActionKind.STOP, f"the job reached its timeout of {timeout_s:g} s")
     return []
 
 
-def _restart_blocked_reason(local: LocalJob, assigned: Job | None, now: float, capacity: StartCapacity) -> str:
+def _find_reason_against_restart(local: LocalJob, assigned: Job | None, now: float, capacity: StartCapacity) -> str:
     """Return why a waiting job must not restart. Return "" if it may restart or is no longer assigned to this node."""
     if assigned is None:
         return ""

@@ -153,7 +153,7 @@ class Gateway:
 
     async def stop(self) -> None:
         """Gracefully stop the jobs on all reachable hosts."""
-        await asyncio.gather(*(self._stop_jobs(entry) for entry in self.hosts.values()))
+        await asyncio.gather(*(self._stop_host_jobs(entry) for entry in self.hosts.values()))
 
     def metrics(self) -> dict[str, float]:
         """Return the gateway's values for the node's metrics."""
@@ -171,7 +171,8 @@ class Gateway:
         for name, setting in settings.items():
             if setting.enabled and name not in self.hosts:
                 self.hosts[name] = ManagedSshHost(
-                    setting, asyncio.create_task(self._serve(name, setting, limits), name=f"host {name}")
+                    setting,
+                    asyncio.create_task(self._keep_host_agent_running(name, setting, limits), name=f"host {name}"),
                 )
 
     async def _stop_host_tasks(self, names: list[str]) -> None:
@@ -184,7 +185,7 @@ class Gateway:
         if entry.agent is None or not entry.agent.status().joined:
             return
         incarnation = entry.agent.status().incarnation
-        if not await self._stop_jobs(entry):
+        if not await self._stop_host_jobs(entry):
             # When a host leaves, its work is rescheduled immediately, so none of its jobs may still be running.
             log.warning(
                 "event=host_release_failed host=%s error=%s", name, "jobs may keep running until their leases expire"
@@ -196,7 +197,7 @@ class Gateway:
         except ReplicaError as error:
             log.warning("event=host_release_failed host=%s error=%s", name, error)
 
-    async def _stop_jobs(self, entry: ManagedSshHost) -> bool:
+    async def _stop_host_jobs(self, entry: ManagedSshHost) -> bool:
         """Stop a host's agent and, if the host is reachable, its jobs. Return True if all jobs have stopped."""
         agent, driver = entry.agent, entry.driver
         if agent is None or driver is None:
@@ -217,13 +218,12 @@ class Gateway:
         if not self._keys.jobs:
             return 1_000_000
         agents = [entry.agent for entry in self.hosts.values() if entry.agent is not None]
-        return self._keys.jobs - sum(
-            runner.phase in ACTIVE_PHASES for agent in agents for runner in agent.runners.values()
-        )
+        active_jobs = sum(runner.phase in ACTIVE_PHASES for agent in agents for runner in agent.runners.values())
+        return self._keys.jobs - active_jobs
 
     # --- Per-host agents ---
 
-    async def _serve(self, name: str, setting: Host, limits: SshLimits) -> None:
+    async def _keep_host_agent_running(self, name: str, setting: Host, limits: SshLimits) -> None:
         """Run an agent for one host until cancelled, replacing the agent whenever it fails."""
         while True:
             try:
@@ -293,8 +293,9 @@ class Gateway:
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
         config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory
-        # The SSH configuration file may specify the key.
-        key = setting.key_file or self._keys.key_file or (None if os.access(config, os.R_OK) else DEFAULT_KEY)
+        key = setting.key_file or self._keys.key_file
+        if not key and not os.access(config, os.R_OK):  # An SSH configuration file may specify the key.
+            key = DEFAULT_KEY
         try:
             key_file = Path(key).expanduser() if key else None
         except RuntimeError as error:

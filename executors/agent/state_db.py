@@ -70,6 +70,14 @@ class JobRecord:
     failure: bytes
 
 
+def _decode_job_row(row: tuple[Any, ...]) -> JobRecord:
+    job, fence, assignment, folder, boot_id, pid, ticks, started_at_s, stop_cause, reported, *restart_columns = row
+    process = ProcessIdentity(boot_id, pid, ticks)
+    return JobRecord(
+        job, fence, assignment, folder, process, started_at_s, stop_cause, bool(reported), *restart_columns
+    )
+
+
 class StateDb:
     """The agent's state database. Each method is one short, thread-safe transaction and can raise StateDbError."""
 
@@ -176,12 +184,7 @@ class StateDb:
             "select job, fence, assignment, folder, boot_id, pid, ticks, started_at_s, stop_cause, reported, "
             "restarts, due_s, failure from attempt order by fence"
         )
-        return [
-            JobRecord(
-                r[0], r[1], r[2], r[3], ProcessIdentity(r[4], r[5], r[6]), r[7], r[8], bool(r[9]), r[10], r[11], r[12]
-            )
-            for r in rows
-        ]
+        return [_decode_job_row(row) for row in rows]
 
     def _read_meta_value(self, name: str) -> int:
         rows = self._query_rows("select value from meta where name = ?", name)

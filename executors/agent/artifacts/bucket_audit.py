@@ -59,13 +59,17 @@ class BucketAudit:
         self._audited_s = float("-inf")
         self._retries = PeerBackoff(context.clock.boot_s, backoff=AUDIT_BACKOFF)
 
-    async def run_if_due(self, every_s: float, *, asked: bool) -> None:
-        """Update metadata, and audit the bucket every `every_s` seconds. `asked` skips the backoff after a failure."""
-        now, self.is_requested = self._context.clock.boot_s(), False
-        if asked:
+    async def run_if_due(self, every_s: float, *, skip_backoff: bool) -> None:
+        """Update metadata, and audit the bucket every `every_s` seconds, or after the backoff of a failed audit."""
+        now = self._context.clock.boot_s()
+        self.is_requested = False
+        if skip_backoff:
             self._retries.clear()
         if not await self._cluster.read(self._is_auditing_node):
-            self.contents, self._orphans, self.trouble, self._audited_s = None, set(), "", float("-inf")
+            self.contents = None
+            self._orphans = set()
+            self.trouble = ""
+            self._audited_s = float("-inf")
             return
         if self._retries.remaining_backoff_s(self.name):
             return
@@ -92,10 +96,8 @@ class BucketAudit:
         digests = await self._cluster.read(partial(artifact_digests, holder=self.name))
         contents = await self._store.contents()
         unlisted = contents.files.keys() - digests.known
-        self.contents, self._orphans = (
-            contents,
-            {digest for digest in unlisted if not contents.belongs_to_this_cluster(digest)},
-        )
+        self.contents = contents
+        self._orphans = {digest for digest in unlisted if not contents.belongs_to_this_cluster(digest)}
         self.other_owner = contents.owner if contents.owner != contents.cluster_id else ""
         # Report missing files first, because other nodes rely on these copies and a later deletion may fail.
         missing = sorted(digests.held - contents.files.keys())
@@ -108,7 +110,7 @@ class BucketAudit:
         garbage = await self._cluster.register_and_find_unlisted(expired, self.name)
         # Metadata is written before its file, so a failed upload leaves metadata without a file.
         leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
-        await self._delete([*garbage, *leftovers], contents)
+        await self._delete_objects([*garbage, *leftovers], contents)
         if contents.inherited and not self._orphans:
             await self._store.finish_takeover()
         log.info(
@@ -122,17 +124,15 @@ class BucketAudit:
         await self._write_metadata(sorted(listed))
         self._forget_orphans(listed)
         models = await self._cluster.metadata(await self._cluster.models(self.name))
-        await _send_concurrent_requests(
-            self._store.put_metadata, [m for d, m in models.items() if self._models.get(d) != m]
-        )
+        changed_records = [record for digest, record in models.items() if self._models.get(digest) != record]
+        await _send_concurrent_requests(self._store.put_metadata, changed_records)
         self._models = models
 
     async def _write_metadata(self, digests: Sequence[str]) -> None:
-        await _send_concurrent_requests(
-            self._store.put_metadata, list((await self._cluster.metadata(digests)).values())
-        )
+        records = await self._cluster.metadata(digests)
+        await _send_concurrent_requests(self._store.put_metadata, list(records.values()))
 
-    async def _delete(self, digests: Sequence[str], contents: BucketContents) -> None:
+    async def _delete_objects(self, digests: Sequence[str], contents: BucketContents) -> None:
         await _send_concurrent_requests(
             lambda digest: self._store.delete(digest, contents.metadata.get(digest, ())), digests
         )
@@ -145,12 +145,17 @@ class BucketAudit:
 
     async def orphans(self) -> set[str]:
         """Return the digests of the orphans that the last audit found. Raises ReplicaError."""
-        return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
+        orphans = self._orphans
+        if not orphans:
+            return set()
+        return orphans - await self._cluster.listed(orphans)
 
     async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises BlobError."""
         contents = self.contents
-        return await _send_concurrent_requests(partial(self._store.describe, contents), digests) if contents else []
+        if not contents:
+            return []
+        return await _send_concurrent_requests(partial(self._store.describe, contents), digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
@@ -161,7 +166,7 @@ class BucketAudit:
         orphans = await self._cluster.register_and_find_unlisted(
             [digest for digest in digests if digest in self._orphans], self.name
         )
-        await self._delete(orphans, contents)
+        await self._delete_objects(orphans, contents)
         self._forget_orphans(set(orphans))
         return orphans
 
@@ -169,7 +174,9 @@ class BucketAudit:
         """Make this cluster the owner of the bucket, and audit it at the next check. Raises BlobError."""
         await self._store.take_over()
         self._retries.clear()
-        self._audited_s, self.other_owner, self.is_requested = float("-inf"), "", True
+        self._audited_s = float("-inf")
+        self.other_owner = ""
+        self.is_requested = True
         self._context.transfers.backoff.answered(self.name)
 
 

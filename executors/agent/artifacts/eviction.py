@@ -107,7 +107,7 @@ class ArtifactInventory:
         # After a lost response or a crash, this node may store files that the cluster does not know it has.
         commands += [AddHolder(digest, context.peer) for digest in unregistered]
         await context.propose_all(commands)
-        await self._set_aside_foreign(sorted(stored - digests.known))
+        await self._move_foreign_files_to_orphans(sorted(stored - digests.known))
         self._metadata_hashes = {digest: value for digest, value in self._metadata_hashes.items() if digest in stored}
         await self.write_metadata(sorted(stored & digests.known))
         age_s = context.options.blob_min_age_s
@@ -119,7 +119,7 @@ class ArtifactInventory:
         if deleted or missing or unregistered:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
 
-    async def _set_aside_foreign(self, unlisted: Sequence[str]) -> None:
+    async def _move_foreign_files_to_orphans(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
         context, ownership, cluster_id = self._context, self._ownership, self._cluster.cluster_id
         foreign = await context.run_in_disk_pool(ownership.foreign, unlisted, cluster_id)
@@ -148,7 +148,7 @@ class ArtifactInventory:
         blobs = self._context.blobs
         records = await self._cluster.metadata([*digests, *blobs.awaiting_metadata.copy()])
 
-        def write() -> None:
+        def write_changed_records() -> None:
             for digest, record in records.items():
                 fingerprint = hash(metadata.encode(record))
                 if digest in blobs.awaiting_metadata or self._metadata_hashes.get(digest) != fingerprint:
@@ -158,14 +158,17 @@ class ArtifactInventory:
 
         try:
             if records:
-                await self._context.run_in_disk_pool(write)
+                await self._context.run_in_disk_pool(write_changed_records)
         except OSError as error:
             # Do not raise: on a full disk, the deletions that follow must still run.
             self._fail(f"cannot write artifact metadata: {diagnose_error(blobs.root, error)}")
 
     async def orphans(self) -> set[str]:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
-        return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
+        orphans = self._orphans
+        if not orphans:
+            return set()
+        return orphans - await self._cluster.listed(orphans)
 
     async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""
@@ -286,13 +289,13 @@ class ChecksumScrubber:
         start_s = self._context.clock.boot_s()
         for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
             await self._verify_file(digest)
-            await self._sleep_verifying_reported_files(
+            await self._verify_suspect_files_until(
                 start_s + verified_count * self.every_ms / 1000 / len(sorted_digests)
             )
         if not sorted_digests:
-            await self._sleep_verifying_reported_files(start_s + self._context.options.storage_every_s)
+            await self._verify_suspect_files_until(start_s + self._context.options.storage_every_s)
 
-    async def _sleep_verifying_reported_files(self, until_s: float) -> None:
+    async def _verify_suspect_files_until(self, until_s: float) -> None:
         """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):

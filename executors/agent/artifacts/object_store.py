@@ -127,8 +127,10 @@ def read_credentials(path: Path) -> dict[str, str]:
             " aws_access_key_id = ... and aws_secret_access_key = ..."
         ) from None
     sections = parser.sections()
-    section = "default" if "default" in sections else sections[0] if len(sections) == 1 else ""
-    credentials = {key: parser[section][key].strip() for key in _KEYS if section and key in parser[section]}
+    section = sections[0] if len(sections) == 1 else "default"
+    credentials = {}
+    if section in sections:
+        credentials = {key: parser[section][key].strip() for key in _KEYS if key in parser[section]}
     if not {"aws_access_key_id", "aws_secret_access_key"} <= credentials.keys():
         raise StoreMisconfigured(f"{path} has no [default] section with aws_access_key_id and aws_secret_access_key")
     for key, value in credentials.items():
@@ -138,12 +140,12 @@ def read_credentials(path: Path) -> dict[str, str]:
 
 
 class _AbortableUploadFile(io.FileIO):
-    """A file being uploaded. Setting `ended` makes reads fail, which makes obstore abort the upload."""
+    """A file being uploaded. Setting `is_aborted` makes reads fail, which makes obstore abort the upload."""
 
-    ended = False
+    is_aborted = False
 
     def read(self, size: int | None = -1, /) -> bytes:
-        if self.ended:
+        if self.is_aborted:
             raise InterruptedError("the upload was cancelled")
         return super().read(size)
 
@@ -164,7 +166,7 @@ class S3ObjectStore:
 
     @asynccontextmanager
     async def open(self, digest: str, have: int) -> AsyncIterator[OffsetStream]:
-        """Stream a file from byte offset `have`, following the `Source` protocol. Raises NotStored."""
+        """Stream a file from byte offset `have`, following the `Source` protocol. Raises NotInObjectStore."""
         if self._owner is None:
             # Any cluster may read files. Reading the owner distinguishes a missing bucket from a missing file.
             await self._read_owner()
@@ -172,7 +174,7 @@ class S3ObjectStore:
         from obstore.exceptions import NotFoundError
 
         key = _artifact_object_key(digest)
-        with self._as_store_errors():
+        with self._convert_obstore_errors():
             try:
                 if have and have >= (await obstore.head_async(self._store, key))["size"]:
                     have = 0  # The object does not match the partial download, so read it from the start.
@@ -190,7 +192,7 @@ class S3ObjectStore:
         await self._verify_prefix_ownership()
         import obstore
 
-        with _AbortableUploadFile(source) as file, self._as_store_errors():
+        with _AbortableUploadFile(source) as file, self._convert_obstore_errors():
             part_bytes = max(PART_BYTES, -(-source.stat().st_size // MAX_PARTS))
             request = obstore.put_async(
                 self._uploads,
@@ -204,7 +206,7 @@ class S3ObjectStore:
                 await asyncio.shield(upload)
             except asyncio.CancelledError:
                 # obstore deletes the parts of a failed upload, but not the parts of a cancelled upload.
-                file.ended = True
+                file.is_aborted = True
                 # Nothing awaits the upload, so retrieve its exception here.
                 upload.add_done_callback(lambda task: task.cancelled() or task.exception())
                 await asyncio.wait([upload], timeout=UPLOAD_ABORT_TIMEOUT_S)
@@ -223,7 +225,7 @@ class S3ObjectStore:
         owner = await self._read_owner()
         contents = BucketContents(self._cluster_id, owner.removesuffix(INHERITED), owner.endswith(INHERITED))
         now = datetime.now(UTC)
-        with self._as_store_errors():
+        with self._convert_obstore_errors():
             async for page in obstore.list(self._store):
                 for object_info in page:
                     modified = object_info["last_modified"]
@@ -244,12 +246,8 @@ class S3ObjectStore:
             cluster_id = max(versions, key=lambda name: versions[name].modified_ms)
             record = metadata.decode(await self._read_small_object(_metadata_key(cluster_id, digest)) or b"")
         if record.artifact is None and file.size_bytes:
-            head = (
-                await self._read_small_object(
-                    _artifact_object_key(digest), {"range": (0, min(file.size_bytes, metadata.HEAD_BYTES))}
-                )
-                or b""
-            )
+            head_bytes = min(file.size_bytes, metadata.HEAD_BYTES)
+            head = await self._read_small_object(_artifact_object_key(digest), {"range": (0, head_bytes)}) or b""
         return OrphanedCopy(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
@@ -259,7 +257,7 @@ class S3ObjectStore:
         from obstore.exceptions import NotFoundError
 
         for key in (_artifact_object_key(digest), *(_metadata_key(cluster_id, digest) for cluster_id in clusters)):
-            with self._as_store_errors(), suppress(FileNotFoundError, NotFoundError):
+            with self._convert_obstore_errors(), suppress(FileNotFoundError, NotFoundError):
                 await obstore.delete_async(self._store, key)
 
     async def check_owner(self) -> None:
@@ -295,7 +293,7 @@ class S3ObjectStore:
         """Return the text of the owner object, and create the object if it is missing."""
         content = await self._read_small_object(OWNER_OBJECT)
         if content is None:
-            with self._as_store_errors():
+            with self._convert_obstore_errors():
                 await self._create_owner_object()
             content = await self._read_small_object(OWNER_OBJECT) or b""
         text = content.decode("utf-8", "replace")
@@ -307,14 +305,14 @@ class S3ObjectStore:
         import obstore
         from obstore.exceptions import NotFoundError
 
-        with self._as_store_errors(), suppress(FileNotFoundError, NotFoundError):
+        with self._convert_obstore_errors(), suppress(FileNotFoundError, NotFoundError):
             return bytes(await (await obstore.get_async(self._store, key, options=options)).bytes_async())
         return None
 
     async def _write_object(self, key: str, content: bytes) -> None:
         import obstore
 
-        with self._as_store_errors():
+        with self._convert_obstore_errors():
             await obstore.put_async(self._store, key, content, use_multipart=False)
 
     async def _create_owner_object(self) -> None:
@@ -339,7 +337,7 @@ class S3ObjectStore:
             await obstore.put_async(self._store, OWNER_OBJECT, owner, use_multipart=False)
 
     @contextmanager
-    def _as_store_errors(self) -> Iterator[None]:
+    def _convert_obstore_errors(self) -> Iterator[None]:
         """Convert obstore errors to a single-line StoreError that omits signed URLs and headers."""
         from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
 
@@ -395,11 +393,11 @@ def _create_s3_store(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: M
         config=config,  # type: ignore[arg-type]
         client_options=options,
         retry_config=retry,  # type: ignore[arg-type]
-        credential_provider=_credential_provider(keys) if keys else None,
+        credential_provider=_create_credential_provider(keys) if keys else None,
     )
 
 
-def _credential_provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
+def _create_credential_provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
     """Return a credential provider that uses only the keys from a credentials file.
 
     If the keys were passed as settings, obstore would add AWS_SESSION_TOKEN from the environment, although that token

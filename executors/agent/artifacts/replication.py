@@ -26,6 +26,10 @@ log = logging.getLogger(__name__)
 RETRY_S = 5.0
 
 
+def _is_source_of_copy(peer: str, copy: PlannedCopy) -> bool:
+    return any(name == peer for name, _ in copy.sources)
+
+
 class Replicator:
     """Carries out one node's part of the replication plan. Use it from a single event loop."""
 
@@ -65,24 +69,26 @@ class Replicator:
         self._planned_copies.clear()
         self.skip = 0
 
-    async def plan(self, rules: Artifacts, *, at_once: bool) -> None:
+    async def plan(self, rules: Artifacts, *, push_immediately: bool) -> None:
         """Plan the next batch of files, fetch this node's copies, and push overdue copies to other nodes."""
         plan = await self._context.read(lambda state: replication.plan_copies(state, self.skip))
         self.skip = plan.next
         peer = self._context.peer
-        fallbacks = [c for c in plan.fallbacks if c.target == peer or any(name == peer for name, _ in c.sources)]
+        fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_source_of_copy(peer, copy)]
         fallback_after_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
-        copies = [*plan.copies, *(c for c in fallbacks if self._missing_for_s(c) >= fallback_after_s)]
+        due_fallbacks = [copy for copy in fallbacks if self._measure_seconds_missing(copy) >= fallback_after_s]
+        copies = [*plan.copies, *due_fallbacks]
         assigned = [copy for copy in copies if peer in (copy.target, copy.via)]
-        pushable = [c for c in copies if c.address and c.target != peer and any(name == peer for name, _ in c.sources)]
-        overdue = self._overdue_copies(pushable, 0.0 if at_once else rules.push_after_ms / 1000)
+        pushable = [copy for copy in copies if copy.address and copy.target != peer and _is_source_of_copy(peer, copy)]
+        overdue = self._find_overdue_copies(pushable, 0.0 if push_immediately else rules.push_after_ms / 1000)
         self._track_planned_copies(assigned + pushable + fallbacks)
         self.waiting = len(assigned)
         for copy in self._select_copies(assigned, rules.files_per_job):
-            if await self._attempt_transfer(copy, self._upload_to_object_store if copy.via else self._fetch_local_copy):
+            transfer = self._upload_to_object_store if copy.via else self._fetch_local_copy
+            if await self._attempt_transfer(copy, transfer):
                 self.waiting -= 1
         for copy in self._select_copies(overdue, rules.files_per_job):
-            if await self._attempt_transfer(copy, self._push_to_target_node) and not at_once:
+            if await self._attempt_transfer(copy, self._push_to_target_node) and not push_immediately:
                 self._push_targets.add(copy.target)
 
     def _select_copies(self, copies: list[PlannedCopy], limit: int) -> list[PlannedCopy]:
@@ -135,12 +141,12 @@ class Replicator:
             return False
         return await self._fetch_local_copy(copy) and await store_sync.put(copy)
 
-    def _overdue_copies(self, missing: list[PlannedCopy], wait_s: float) -> list[PlannedCopy]:
+    def _find_overdue_copies(self, missing: list[PlannedCopy], wait_s: float) -> list[PlannedCopy]:
         """Return the copies that have been missing for `wait_s` or whose target cannot fetch them, oldest first."""
-        due = [c for c in missing if self._missing_for_s(c) >= wait_s or c.target in self._push_targets]
+        due = [c for c in missing if self._measure_seconds_missing(c) >= wait_s or c.target in self._push_targets]
         return sorted(due, key=lambda c: self._missing_since_s[c.digest, c.target])
 
-    def _missing_for_s(self, copy: PlannedCopy) -> float:
+    def _measure_seconds_missing(self, copy: PlannedCopy) -> float:
         """Return the number of seconds since a missing copy first appeared in this node's plans."""
         now = self._context.clock.boot_s()
         return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
@@ -191,11 +197,10 @@ class SshHostStorage:
         while True:
             try:
                 if leftover is None:
-                    leftover = (
-                        await self._context.read(lambda state: artifact_digests(state, self._context.peer))
-                    ).held
+                    digests = await self._context.read(lambda state: artifact_digests(state, self._context.peer))
+                    leftover = digests.held
                     self.made(leftover)
-                await self._move()
+                await self._move_registrations_to_gateway()
             except ReplicaError as error:
                 log.info("event=holders_not_moved peer=%s error=%s", self._context.peer, error)
                 await asyncio.sleep(RETRY_S)
@@ -203,7 +208,7 @@ class SshHostStorage:
             await self._has_new_files.wait()
             self._has_new_files.clear()
 
-    async def _move(self) -> None:
+    async def _move_registrations_to_gateway(self) -> None:
         arrived = self._context.transfers.arrived
         while self._made or arrived:
             produced, fetched = sorted(self._made)[:BATCH], sorted(arrived)[:BATCH]

@@ -134,7 +134,7 @@ class StorageService:
         self._staged[digest] = self._context.clock.boot_s()
         self._has_staged.set()
 
-    async def _report_staged(self) -> None:
+    async def _report_staged_files(self) -> None:
         await self._has_staged.wait()
         await asyncio.sleep(STAGED_POLL_S)
         listed = await self._cluster.listed(set(self._staged))
@@ -169,19 +169,19 @@ class StorageService:
     async def run(self) -> None:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._repeat_step_forever(self._report))
-            group.create_task(self._repeat_step_forever(self._report_staged))
-            group.create_task(self._repeat_step_forever(self._check))
-            group.create_task(self._repeat_step_forever(self.scrubber.verify_all_files))
+            group.create_task(self._repeat_step_forever("report", self._report_transfer_results))
+            group.create_task(self._repeat_step_forever("report_staged", self._report_staged_files))
+            group.create_task(self._repeat_step_forever("check", self._run_storage_check))
+            group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
 
-    async def _repeat_step_forever(self, step: Callable[[], Awaitable[None]]) -> None:
+    async def _repeat_step_forever(self, log_name: str, step: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 await step()
             except (ReplicaError, BlobError, OSError) as error:
                 cause = diagnose_error(self._context.blobs.root, error) if isinstance(error, OSError) else error
                 self._record_storage_error(str(cause) or type(error).__name__)
-                log.warning("event=storage_waits step=%s error=%s", step.__name__.strip("_"), self._last_error)
+                log.warning("event=storage_waits step=%s error=%s", log_name, self._last_error)
                 await asyncio.sleep(self._context.options.storage_every_s)
 
     def _record_storage_error(self, message: str) -> None:
@@ -189,7 +189,7 @@ class StorageService:
         self._last_error = message
         self._failed = True
 
-    async def _report(self) -> None:
+    async def _report_transfer_results(self) -> None:
         transfers = self._transfers
         await transfers.to_report.wait()
         await asyncio.sleep(REPORT_BATCH_WINDOW_S)
@@ -210,17 +210,19 @@ class StorageService:
             if transfers.arrived or transfers.wrong or transfers.absent:
                 transfers.to_report.set()
 
-    async def _check(self) -> None:
+    async def _run_storage_check(self) -> None:
         """Run the storage tasks that are due, then wait for the next check."""
-        (rules, syncs, doubted) = await self._context.read(partial(_read_storage_inputs, peer=self._context.peer))
+        rules, syncs, doubted = await self._context.read(partial(_read_storage_inputs, peer=self._context.peer))
         self.scrubber.every_ms = rules.scrub_ms
         self.scrubber.doubted |= doubted
-        asked, self._syncs = self._syncs is not None and syncs != self._syncs, syncs
-        asked, self._urgent = asked or self._urgent, False
+        has_new_sync_request = self._syncs is not None and syncs != self._syncs
+        is_forced = has_new_sync_request or self._urgent
+        self._syncs = syncs
+        self._urgent = False
         try:
-            await self._run_due_tasks(rules, asked=asked)
+            await self._run_due_tasks(rules, is_forced=is_forced)
         except (ReplicaError, BlobError, OSError):
-            self._urgent |= asked  # Retry the requested sync in full.
+            self._urgent |= is_forced  # Retry the requested sync in full.
             raise
         try:
             async with asyncio.timeout(self._context.options.storage_every_s):
@@ -229,37 +231,38 @@ class StorageService:
             return
         self._check_requested.clear()
 
-    async def _run_due_tasks(self, rules: Artifacts, *, asked: bool) -> None:
-        """Run the listing, replication and bucket audit if they are due, or if `asked` is true."""
+    async def _run_due_tasks(self, rules: Artifacts, *, is_forced: bool) -> None:
+        """Run the listing, replication and bucket audit if they are due, or if `is_forced` is true."""
         now = self._context.clock.boot_s()
-        if asked:
+        if is_forced:
             self.replicator.restart()
-        if asked or now - self._listed_s >= rules.manifest_age_ms / 1000:
+        if is_forced or now - self._listed_s >= rules.manifest_age_ms / 1000:
             self._listed_s = now
             try:
                 await self.inventory.reconcile()
             except ReplicaError:
                 self._listed_s = float("-inf")  # Retry at the next check, because orphan handling needs a listing.
                 raise
-        await self._update_ownership()
+        await self._restore_orphans_and_write_metadata()
         await self.inventory.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested
-        if asked or is_audit_requested or self.replicator.skip or now - self._planned_s >= rules.collect_ms / 1000:
+        is_plan_due = now - self._planned_s >= rules.collect_ms / 1000
+        if is_forced or is_audit_requested or self.replicator.skip or is_plan_due:
             self._planned_s = now
             self._failed = False
-            await self.replicator.plan(rules, at_once=asked)
-            while asked and self.replicator.skip:
+            await self.replicator.plan(rules, push_immediately=is_forced)
+            while is_forced and self.replicator.skip:
                 # The newest files come last in the plan, and a machine that is about to stop has no second chance.
-                await self.replicator.plan(rules, at_once=True)
+                await self.replicator.plan(rules, push_immediately=True)
             if self.audit is not None:
-                await self.audit.run_if_due(rules.store_audit_ms / 1000, asked=asked)
+                await self.audit.run_if_due(rules.store_audit_ms / 1000, skip_backoff=is_forced)
             if not self._failed:
                 self._last_error = ""
-            if asked and not self._urgent:
+            if is_forced and not self._urgent:
                 self._checked.set()
         await self.orphans.report()
 
-    async def _update_ownership(self) -> None:
+    async def _restore_orphans_and_write_metadata(self) -> None:
         """Restore orphans that are now listed, and write metadata for new files and promoted or demoted models."""
         await self.inventory.restore_listed_orphans()
         champions = await self._cluster.read(lambda state: dict(state.index.champions))

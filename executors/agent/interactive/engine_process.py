@@ -83,7 +83,7 @@ class EngineProcess:
         except (TrialError, OSError) as error:
             shutil.rmtree(place, ignore_errors=True)
             raise NoTurn(str(error)) from error
-        threading.Thread(target=self._run, name="game program", daemon=True).start()
+        threading.Thread(target=self._run_engine_until_exit, name="game program", daemon=True).start()
 
     @property
     def runs(self) -> bool:
@@ -129,7 +129,7 @@ class EngineProcess:
 
     def _write_to_engine(self, data: bytes, until_s: float) -> None:
         while data:
-            self._wait(until_s, self._writer)
+            self._wait_until_pipe_ready(until_s, self._writer)
             with contextlib.suppress(BlockingIOError):
                 data = data[os.write(self._writer, data) :]
 
@@ -137,7 +137,7 @@ class EngineProcess:
         while b"\n" not in self._rest:
             if len(self._rest) > engine_protocol.MAX_BYTES:
                 raise NoTurn(f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB")
-            self._wait(until_s, self._reader)
+            self._wait_until_pipe_ready(until_s, self._reader)
             if data := os.read(self._reader, 65536):
                 self._rest += data
             else:
@@ -145,18 +145,18 @@ class EngineProcess:
         line, _, self._rest = self._rest.partition(b"\n")
         return line
 
-    def _wait(self, until_s: float, pipe: int) -> None:
+    def _wait_until_pipe_ready(self, until_s: float, pipe: int) -> None:
         """Wait until a pipe is ready. Raises NoTurn if the engine exits or the deadline passes."""
         ready = False
         while not ready:
             if self._over.is_set():
-                raise self._engine_exit_error()
+                raise self._build_engine_exit_error()
             if self._clock() >= until_s:
                 raise NoTurn(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
             readers, writers = ([], [pipe]) if pipe == self._writer else ([pipe], [])
             ready = any(select.select(readers, writers, [], POLL_INTERVAL_S))
 
-    def _engine_exit_error(self) -> NoTurn:
+    def _build_engine_exit_error(self) -> NoTurn:
         report = self._report
         if self._closed.is_set():
             return NoTurn("the engine was stopped; retry the request")
@@ -169,7 +169,7 @@ class EngineProcess:
     def _should_stop(self) -> bool:
         return self._closed.is_set() or (not self._request_in_progress and self._clock() - self.used_s > self._idle_s)
 
-    def _run(self) -> None:
+    def _run_engine_until_exit(self) -> None:
         try:
             self._report = self._trial.run(interrupted=self._should_stop, pipes=self._pipes)
         except (TrialError, OSError) as error:

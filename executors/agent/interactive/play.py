@@ -28,7 +28,7 @@ REPLACEABLE_AFTER_S = 30.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.play", "{config}", "{model}"))
 
 
-class TooManyPlayRequests(Exception):  # noqa: N818 - an answer
+class TooManyPlayRequests(Exception):  # noqa: N818
     """This node is busy with other players. Use another node or retry later."""
 
 
@@ -38,11 +38,11 @@ class _RunningEngine(Struct):
     program: EngineProcess
     template: Template
     params: dict[str, str]
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    request_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def spare(self, now_s: float) -> bool:
+    def is_replaceable(self, now_s: float) -> bool:
         """Return whether this engine is idle and may be replaced by the engine of another model."""
-        return not self.turn.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
+        return not self.request_lock.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
 
 
 class PlayEnginePool:
@@ -68,8 +68,8 @@ class PlayEnginePool:
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
-        Raises BadMove, NoTurn and TooManyPlayed. Raises TimeoutError after `within_s`; the computation then continues,
-        and a retry receives its result.
+        Raises BadMove, NoTurn and TooManyPlayRequests. Raises TimeoutError after `within_s`; the computation then
+        continues, and a retry receives its result.
         """
         request_key = model, player, moves
         if request_key not in self._answers and self._answers.waiting >= MAX_PENDING_REQUESTS:
@@ -81,11 +81,11 @@ class PlayEnginePool:
     async def _request_engine_turn(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
         async with self._starting:
             running = await self._get_or_start_engine(model)
-        async with running.turn:
+        async with running.request_lock:
             return await asyncio.to_thread(running.program.play, moves, player)
 
     async def _get_or_start_engine(self, model: str) -> _RunningEngine:
-        """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayed."""
+        """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayRequests."""
         context = self._context
         try:
             stage_program = await context.read(
@@ -124,7 +124,7 @@ class PlayEnginePool:
         to_stop = [name for name in self._running if name not in other_models]
         if len(other_models) >= MAX_PROGRAMS:
             least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
-            if not self._running[least_recent].spare(now_s):
+            if not self._running[least_recent].is_replaceable(now_s):
                 raise TooManyPlayRequests(f"users are already playing against {MAX_PROGRAMS} other models on this node")
             to_stop.append(least_recent)
         for name in to_stop:

@@ -67,8 +67,8 @@ class GameViewCache:
     async def positions(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` (starting at 1) in an artifact.
 
-        Raises NotShown. Raises TimeoutError after `within_s`; the extraction then continues, and a retry receives its
-        result.
+        Raises GameDisplayError. Raises TimeoutError after `within_s`; the extraction then continues, and a retry
+        receives its result.
         """
         game = digest, number
         if game not in self._games and self._games.waiting >= MAX_PENDING_REQUESTS:
@@ -95,14 +95,16 @@ class GameViewCache:
         except GameDisplayError as error:
             # A project's program is often written for self-play games, whose format differs from that of evaluations.
             is_records = stage_program.kind == RECORDS
-            if is_records and (text := await asyncio.to_thread(_text_with_error, path, number, str(error))):
+            if is_records and (
+                text := await asyncio.to_thread(_read_game_text_with_error_note, path, number, str(error))
+            ):
                 return (text,)
             raise
         finally:
             self._work_dirs.put_nowait(work_dir)
 
 
-def _text_with_error(file: Path, number: int, error: str) -> Position | None:
+def _read_game_text_with_error_note(file: Path, number: int, error: str) -> Position | None:
     """Return the text of a game with the last line of the show program's error, or None if there is no text."""
     try:
         record = record_text.read_game(file, number)
@@ -124,7 +126,7 @@ def run(
     params: Mapping[str, str] = MappingProxyType({}),
     interrupted: Callable[[], bool] = lambda: False,
 ) -> tuple[Position, ...]:
-    """Run a program in the private directory `place` to extract one game. Blocking. Raises NotShown.
+    """Run a program in the private directory `place` to extract one game. Blocking. Raises GameDisplayError.
 
     The program only reads, so it uses the project's files directly instead of a copy.
     """

@@ -27,7 +27,7 @@ from statemachine.work import project_versions
 StageName = Literal["show", "play"]
 
 
-class ProgramUnavailable(Exception):  # noqa: N818 - an answer
+class ProgramUnavailable(Exception):  # noqa: N818
     """A stage's program or its input file is not available. The message gives the reason."""
 
 
@@ -52,7 +52,7 @@ class StageProgram(Struct, frozen=True):
 
 def find_stage_program(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
     """Return the program that runs a stage on a file, or `built_in` if the file's config does not define the stage."""
-    config_name = _config_for_file(state, digest)
+    config_name = _find_config_for_file(state, digest)
     file, config = queries.resolve_input(state, kind, digest), state.config(config_name)
     stage_settings: Stage | None = getattr(config, stage, None)
     if stage_settings is None:
@@ -68,33 +68,30 @@ def find_stage_program(state: State, stage: StageName, kind: str, digest: str, b
     return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed, stored_kind)
 
 
-def _config_for_file(state: State, digest: str) -> str:
+def _find_config_for_file(state: State, digest: str) -> str:
     """Return the config whose programs read a file. A finished branch has no settings, so its parent's apply."""
     key = (state.models.get(digest) or state.artifacts[digest]).config
     return key if state.config(key) is not None else state.index.root_config(key)
 
 
 def program_for_code_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
-    """Return the stage's program in the code version whose digest starts with `digest_prefix`. Raises NoProgram."""
-    project = (
-        state.project(stage_program.program.project)
-        if stage_program.program is not None and stage_program.program.project
-        else None
-    )
-    version = (
-        next((candidate for candidate in project.versions if candidate.digest.startswith(digest_prefix)), None)
-        if project
-        else None
-    )
-    if version is None:
-        raise ProgramUnavailable(f"version {digest_prefix} of the project is no longer available")
-    return replace(stage_program, version=version, packed=queries.resolve_input(state, "project", version.digest))
+    """Return the stage's program in the code version with the given digest prefix. Raises ProgramUnavailable."""
+    template = stage_program.program
+    project = None
+    if template is not None and template.project:
+        project = state.project(template.project)
+    if project:
+        for version in project.versions:
+            if version.digest.startswith(digest_prefix):
+                archive = queries.resolve_input(state, "project", version.digest)
+                return replace(stage_program, version=version, packed=archive)
+    raise ProgramUnavailable(f"version {digest_prefix} of the project is no longer available")
 
 
 async def prepare_stage_program(
     context: AgentContext, stage_program: StageProgram, digest: str
 ) -> tuple[Template, Path]:
-    """Fetch the input file and build the project. Return the template and the file path. Raises NoProgram."""
+    """Fetch the input file and build the project. Return the template and the file path. Raises ProgramUnavailable."""
     try:
         path = await context.run_in_disk_pool(context.blobs.touch, digest)
         path = path or await context.transfers.fetch(stage_program.file, partial(context.resolve_file_holders, digest))

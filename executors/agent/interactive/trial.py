@@ -130,7 +130,8 @@ class Trial:
             if now - renewed_s >= RENEW_S:
                 shim_client.renew_lease(self.folder.path, shim.seconds_since_boot() + LEASE_S)
                 renewed_s = now
-            if not stop_cause and (interrupted() or (stop_after_s and now - start_s >= stop_after_s)):
+            is_overdue = stop_after_s and now - start_s >= stop_after_s
+            if not stop_cause and (interrupted() or is_overdue):
                 stop_cause, stop_requested_s = "asked", now
                 process_control.request_graceful_stop(process, boot_id)
             if new_progress := self.folder.progress(reader):
@@ -162,7 +163,7 @@ class Trial:
             env=self.env,
             verdict="failed",
             exit_code=verdict.exit_code,
-            ended_by=_exit_cause(exit_record),
+            ended_by=_describe_exit_cause(exit_record),
             seconds=round(seconds, 2),
             progress=progress,
             stop_seconds=round(stop_seconds, 2),
@@ -170,11 +171,10 @@ class Trial:
         if isinstance(verdict, Success):
             outputs, missing = self._describe_outputs(verdict)
             if not missing:
-                outcome, counts = "stopped" if verdict.stopped else "completed", verdict.counts
                 return replace(
                     report,
-                    verdict=outcome,
-                    counts=counts,
+                    verdict="stopped" if verdict.stopped else "completed",
+                    counts=verdict.counts,
                     metrics=verdict.metrics,
                     outputs=outputs,
                     match=verdict.match,
@@ -192,7 +192,7 @@ class Trial:
         return tuple(outputs), ""
 
 
-def _exit_cause(exit_record: shim_client.ExitRecord | None) -> str:
+def _describe_exit_cause(exit_record: shim_client.ExitRecord | None) -> str:
     if exit_record is None:
         return "a signal of another program to its shim"
     if exit_record.signal:

@@ -69,7 +69,8 @@ MAX_REASON = 256
 _decode_assignment = msgspec.msgpack.Decoder(Assignment).decode
 _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 
-#: Steps that run in order before the job process starts. Each may raise Cancelled, NotStarted or OSError.
+#: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
+#: OSError.
 PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
     require_template,
     fetch_inputs,
@@ -218,13 +219,14 @@ class JobRunner:
 
     def kill(self) -> None:
         """Kill the job process immediately. If the shim ignored an earlier request, kill the shim too."""
-        is_repeated, self.orders.ordered_at_s = (
-            self.is_alive and self.orders.ordered_at_s > 0,
-            self.context.clock.boot_s(),
-        )
-        if self.process is not None:
-            driver = self.context.driver
-            (driver.force_kill if is_repeated else driver.kill)(self.folder.path, self.process)
+        is_repeated = self.is_alive and self.orders.ordered_at_s > 0
+        self.orders.ordered_at_s = self.context.clock.boot_s()
+        if self.process is None:
+            return
+        if is_repeated:
+            self.context.driver.force_kill(self.folder.path, self.process)
+        else:
+            self.context.driver.kill(self.folder.path, self.process)
 
     def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
@@ -262,24 +264,26 @@ class JobRunner:
                 await wait_for_restart(self)
             if self.phase is LocalJobPhase.PREPARING:
                 try:
-                    with self.context.blobs.pin_files(self._files_in_use()):
-                        await self._start()
+                    with self.context.blobs.pin_files(self._list_input_and_checkpoint_digests()):
+                        await self._prepare_and_start_process()
                 except (JobPreparationCancelled, JobStartError) as reason:
                     await self._report_not_started(reason)
                     return
             if self.is_alive:
-                await self._wait_for_end()
+                await self._wait_for_process_exit()
             end = await self._run_post_run_steps()
             if self.phase is not LocalJobPhase.WAITING:
-                await self.close(self._failure_report(end.failure) if end.failure else end.report)
+                await self.close(self._build_failure_command(end.failure) if end.failure else end.report)
                 return
 
-    def _files_in_use(self) -> list[str]:
-        checkpoint = self.assignment.checkpoint
-        return [file.digest for file in (*self.assignment.inputs, *([checkpoint] if checkpoint else []))]
+    def _list_input_and_checkpoint_digests(self) -> list[str]:
+        digests = [file.digest for file in self.assignment.inputs]
+        if self.assignment.checkpoint:
+            digests.append(self.assignment.checkpoint.digest)
+        return digests
 
-    async def _start(self) -> None:
-        """Run the preparation steps and start the job process. Raises Cancelled and NotStarted."""
+    async def _prepare_and_start_process(self) -> None:
+        """Run the preparation steps and start the job process. Raises JobPreparationCancelled and JobStartError."""
         prepared = PreparedJob()
         try:
             async with extending_lease_for_downloads(self):
@@ -315,7 +319,7 @@ class JobRunner:
         if self.restarts.failure is not None and not self.orders.disowned:
             await save_checkpoint(self)
         if isinstance(reason, JobStartError):
-            await self.close(self._failure_report(reason.failure))
+            await self.close(self._build_failure_command(reason.failure))
         elif self.restarts.failure is None:
             await self.close(ReleaseJob(*self.key, self.orders.cancel_reason[:MAX_REASON]))
         else:
@@ -325,7 +329,7 @@ class JobRunner:
             failure = replace(self.restarts.failure, error=with_restart_count(restart_count, message))
             await self.close(failure.command(self.job, self.context.clock.wall_ms()))
 
-    async def _wait_for_end(self) -> None:
+    async def _wait_for_process_exit(self) -> None:
         """Report the job as running, and wait for its shim to exit."""
         if self.restarts.failure is None and not self.orders.disowned:
             await self.report(ReportJob(*self.key, Actual.RUNNING, self.context.clock.wall_ms()))
@@ -343,14 +347,16 @@ class JobRunner:
             self._starting_report.cancel()
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
         with context.blobs.pin_files(outputs):
-            result = await self.report(command) if command is not None and not self.orders.disowned else None
+            result = None
+            if command is not None and not self.orders.disowned:
+                result = await self.report(command)
             if isinstance(result, Rejected) and isinstance(command, CompleteJob) and result.code not in _SETTLED:
                 # The cluster rejected the result itself. Report a failure, so that the job is not retried indefinitely.
                 error_class = "infrastructure" if result.code == Code.INTERNAL else "no_output"
                 failure = Failure(
                     error_class, f"the cluster rejected the job's result: {result.detail}", command.exit_code
                 )
-                await self.close(self._failure_report(failure))
+                await self.close(self._build_failure_command(failure))
                 return
             published = _is_result_accepted(command, result)
             succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
@@ -363,7 +369,8 @@ class JobRunner:
         if isinstance(command, FailJob):
             self.error_class = command.error_class
             self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
-            context.failed += command.error_class != "stopped"
+            if command.error_class != "stopped":
+                context.failed += 1
         context.note(context.state_db.mark_job_reported, self.key)
         await context.driver.clear(self.folder, checkpoint=self.job.work if published or self.job.rank else "")
         self.phase = LocalJobPhase.REPORTED
@@ -385,7 +392,7 @@ class JobRunner:
             return result
         return None
 
-    def _failure_report(self, failure: Failure) -> FailJob:
+    def _build_failure_command(self, failure: Failure) -> FailJob:
         """Build the command that reports a failure, including the number of preceding restarts."""
         failure = replace(failure, error=with_restart_count(self.restarts.count, failure.error))
         return failure.command(self.job, self.context.clock.wall_ms())

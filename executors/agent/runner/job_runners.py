@@ -59,7 +59,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             self[runner.key] = runner
         for runner in self.values():
             if runner.phase is not LocalJobPhase.REPORTED:
-                self._start(runner, runner.run())
+                self._start_runner_task(runner, runner.run())
         if self:
             log.info("event=adopted jobs=%d", len(self))
 
@@ -69,7 +69,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         if action.kind is ActionKind.START and assignment is not None:
             self._start_limits.started()
             new_runner = self[key] = JobRunner(self.context, assignment)
-            self._start(new_runner, new_runner.run())
+            self._start_runner_task(new_runner, new_runner.run())
         elif action.kind is ActionKind.RESTART and runner is not None:
             self._start_limits.started()
             runner.restart()
@@ -81,7 +81,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             if action.kind is ActionKind.LOST:
                 error_class = "lost" if assignment.job.desired is Desired.RUN else "stopped"
                 command = Failure(error_class, action.reason).command(assignment.job, self.context.clock.wall_ms())
-            self._start(new_runner, new_runner.close(command))
+            self._start_runner_task(new_runner, new_runner.close(command))
         elif runner is None:
             return
         elif action.kind is ActionKind.STOP:
@@ -91,7 +91,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         else:
             runner.kill_unassigned_job()
 
-    def _start(self, runner: JobRunner, steps: Coroutine[Any, Any, None]) -> None:
+    def _start_runner_task(self, runner: JobRunner, steps: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(steps, name=f"job {runner.job.job}")
         self.tasks[runner.key] = task
         task.add_done_callback(partial(self._on_runner_done, runner))
@@ -107,7 +107,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         if not runner.fault_reported:
             runner.fault_reported = True
             fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
-            self._start(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
+            self._start_runner_task(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
 
     def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
         """Remove the runners of jobs that the cluster state shows as finished."""

@@ -57,7 +57,7 @@ class ProcessFailureDetails:
 
 
 def restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s: float, draw: float) -> float:
-    """Return the seconds to wait before restarting a failed process. `draw` is random in [0, 1]. Raises NoRestart."""
+    """Return the seconds to wait before a restart. `draw` is a random number in [0, 1]. Raises RestartDenied."""
     if not policy.attempts:
         raise RestartDenied("the template does not enable restarts")
     if not failed.by_itself:

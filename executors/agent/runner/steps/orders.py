@@ -34,12 +34,12 @@ class JobStopRequests:
         return self.release_reason or ("the job is no longer assigned to this node" if self.disowned else "")
 
     def check(self) -> None:
-        """Raise Cancelled if the job process must not start."""
+        """Raise JobPreparationCancelled if the job process must not start."""
         if self.cancel_reason:
             raise JobPreparationCancelled(self.cancel_reason)
 
     async def await_interruptible_step(self, step: Awaitable[T]) -> T:
-        """Await `step`, and raise Cancelled if `interrupt` cancels it."""
+        """Await `step`, and raise JobPreparationCancelled if `interrupt` cancels it."""
         task: asyncio.Future[T] = asyncio.ensure_future(step)
         self._step = task
         try:

@@ -32,7 +32,7 @@ from statemachine.state import State
 
 
 async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
-    """Build the code version of each player that is one, and pass its directory as `{tree_a}` or `{tree_b}`."""
+    """If a player is a code version, build it and pass its directory as `{tree_a}` or `{tree_b}`."""
     template, projects = runner.assignment.template, runner.context.projects
     if template is None or start.template is None or projects is None or not template.project:
         return
@@ -44,7 +44,7 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
             if f"tree_{side}" not in used_parameter_names(template):
                 raise ProgramUnavailable(f"the evaluation command no longer uses {{tree_{side}}}")
             version, archive = await runner.context.read(
-                partial(_find_version, project=template.project, prefix=prefix)
+                partial(_find_code_version, project=template.project, prefix=prefix)
             )
             fetch = partial(fetch_input_file, runner, archive)
             tree = await runner.orders.await_interruptible_step(
@@ -57,11 +57,12 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
         start.template = replace(start.template, defaults={**start.template.defaults, f"tree_{side}": str(tree)})
 
 
-def _find_version(state: State, project: str, prefix: str) -> tuple[ProjectVersion, queries.ResolvedInput]:
-    listed = state.project(project)
-    for version in listed.versions if listed is not None else ():
-        if version.digest.startswith(prefix):
-            return version, queries.resolve_input(state, "project", version.digest)
+def _find_code_version(state: State, project: str, prefix: str) -> tuple[ProjectVersion, queries.ResolvedInput]:
+    settings = state.project(project)
+    if settings is not None:
+        for version in settings.versions:
+            if version.digest.startswith(prefix):
+                return version, queries.resolve_input(state, "project", version.digest)
     raise ProgramUnavailable(f"version {prefix} of the project is no longer available")
 
 
@@ -76,12 +77,12 @@ async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
     for name in "ab":
         player = spec.params.get(f"participant_{name}", "")
 
-        def program(state: State, player: str = player) -> StageProgram:
+        def find_player_program(state: State, player: str = player) -> StageProgram:
             stage_program = find_stage_program(state, "play", "model", participant_model_digest(player), BUILT_IN)
             return program_for_code_version(state, stage_program, version_players.version_prefix(player))
 
         try:
-            stage_program = await context.read(program)
+            stage_program = await context.read(find_player_program)
             template, _ = await runner.orders.await_interruptible_step(
                 prepare_stage_program(context, stage_program, participant_model_digest(player))
             )

@@ -74,16 +74,18 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
         "event=job_restart_waits job=%s fence=%d restart=%d of=%d wait_s=%.1f error_class=%s error=%s",
         *runner.key, runner.restarts.count, policy.attempts, delay_s, failure.error_class, failure.error[:200],
     )  # fmt: skip
-    runner.phase, runner.process, end.over = LocalJobPhase.WAITING, None, True
+    runner.phase = LocalJobPhase.WAITING
+    runner.process = None
+    end.over = True
     context.freed(runner.job.gpus)
     context.wake()
 
 
 async def _report_restart(runner: JobContext, failure: Failure, due_s: float) -> None:
-    """Report a restart to the cluster and record it locally. Raises NoRestart if it is denied, and StateDbError."""
+    """Report a restart to the cluster and record it locally. Raises RestartDenied and StateDbError."""
     count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "no error message"
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.context.clock.wall_ms())
-    if obstacle := _denial_reason_from_response(await runner.report(command)):
+    if obstacle := _extract_denial_reason(await runner.report(command)):
         raise RestartDenied(obstacle)
     runner.context.state_db.waits(*runner.key, count, due_s, _encode(failure))
     runner.restarts = LocalRestartState(count, failure, due_s)
@@ -102,16 +104,17 @@ async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
     if runner.restarts.failure is None:
         return
     orders = runner.orders
-    orders.release_reason = (
-        await orders.await_interruptible_step(_request_restart_denial_reason(runner)) or orders.release_reason
-    )
+    denial_reason = await orders.await_interruptible_step(_check_restart_with_cluster(runner))
+    if denial_reason:
+        orders.release_reason = denial_reason
     orders.check()
-    previous_dir, runner.restarts.due_s = runner.folder, 0.0
+    previous_dir = runner.folder
+    runner.restarts.due_s = 0.0
     runner.use_job_dir()
     await runner.context.driver.clear(previous_dir)
 
 
-async def _request_restart_denial_reason(runner: JobContext) -> str:
+async def _check_restart_with_cluster(runner: JobContext) -> str:
     """Ask the cluster whether the process may restart. Return the reason if it must not, or an empty string.
 
     Without this check, a job that was reassigned during the restart delay would run here until this node learned of it.
@@ -119,11 +122,13 @@ async def _request_restart_denial_reason(runner: JobContext) -> str:
     clock = runner.context.clock
     response = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
     lease_expired = clock.boot_s() >= runner.lease_ends_s
-    return _denial_reason_from_response(response) or ("the job's lease has expired" if lease_expired else "")
+    return _extract_denial_reason(response) or ("the job's lease has expired" if lease_expired else "")
 
 
-def _denial_reason_from_response(response: Result | None) -> str:
+def _extract_denial_reason(response: Result | None) -> str:
     """Return why a job must not continue, given the cluster's response to a report, or an empty string."""
+    if response is None:
+        return "the job is no longer assigned to this node"
     if not isinstance(response, Done):
-        return response.detail if response is not None else "the job is no longer assigned to this node"
+        return response.detail
     return "stop requested" if response.value == Desired.STOP else ""

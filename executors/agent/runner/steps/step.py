@@ -84,9 +84,10 @@ class JobStartError(Exception):
 def release_unrunnable_job(
     runner: JobContext, name: str, reason: str, paths: Sequence[str] = (), *, lasting: bool = False
 ) -> NoReturn:
-    """Release a job that cannot run on this machine, so that its work item is rescheduled. Raises Cancelled.
+    """Release a job that cannot run on this machine, so that its work item is rescheduled.
 
-    `name` identifies the job's template or code version. For now, this node receives no more jobs that use it.
+    `name` identifies the job's template or code version. For now, this node receives no more jobs that use it. Always
+    raises JobPreparationCancelled.
     """
     context, assignment = runner.context, runner.assignment
     template = assignment.template if name == assignment.work.spec.template else None
