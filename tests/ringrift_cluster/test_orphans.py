@@ -68,12 +68,12 @@ def promote(node: Node, data: bytes) -> str:
 
 async def check(node: Node) -> None:
     """Run one complete storage check."""
-    await node.storage._run_due_tasks(node.site.cluster.state.artifact_rules, asked=True)
+    await node.storage._run_due_tasks(node.site.cluster.state.artifact_rules, is_forced=True)
 
 
 async def audit(node: Node) -> None:
     assert node.storage.audit is not None
-    await node.storage.audit.run_if_due(0.0, asked=True)
+    await node.storage.audit.run_if_due(0.0, skip_backoff=True)
     await node.storage.orphans.report()
 
 

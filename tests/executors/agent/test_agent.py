@@ -273,10 +273,10 @@ async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: 
                 raise failures[0]
             await reconcile()
 
-        async def recorded(rules: Artifacts, *, at_once: bool) -> None:
+        async def recorded(rules: Artifacts, *, push_immediately: bool) -> None:
             if failures:  # A pass that started earlier plans as usual.
-                planned.append(at_once)
-            await plan(rules, at_once=at_once)
+                planned.append(push_immediately)
+            await plan(rules, push_immediately=push_immediately)
 
         storage.inventory.reconcile, storage.replicator.plan = fails_once, recorded
         await storage.replicate_within(600)
